@@ -39,7 +39,10 @@ DATA_ACCESS_METRICS: Final = _metrics("loggos_data_", "on the Kafka and WebHDFS 
 
 
 class SimulatedSecrets:
-    """The `NodeSecrets` of a simulated node. The simulator models users and rights, but not TLS, which is not deterministic."""
+    """A stand-in for a node's secrets directory in simulation. It has fixed keys, and keeps its settings in memory.
+
+    The simulator models users and rights, but not TLS, which is not deterministic.
+    """
 
     def __init__(self) -> None:
         self._is_enforced = False
@@ -55,7 +58,7 @@ class SimulatedSecrets:
 
 
 class UsersListener(BaseLogListener):
-    """Notifies the access control when the users state machine has changed."""
+    """A listener on the replicated log that notifies a process's access control when users or grants have changed."""
 
     def __init__(self, access: AccessControl) -> None:
         self._access = access
@@ -72,7 +75,7 @@ class UsersListener(BaseLogListener):
 
 
 class NodeTls(NamedTuple):
-    """The secrets directory, the TLS contexts and the TLS network layer of one process of a node."""
+    """A tuple of the objects with which one process of a node uses TLS: its secrets directory, TLS contexts and network."""
 
     secrets: SecretsDirectory
     contexts: NodeContexts
@@ -80,7 +83,10 @@ class NodeTls(NamedTuple):
 
 
 class ProcessSecurity(NamedTuple):
-    """The access control of a process, and its TLS unless the node is unsecured or simulated."""
+    """A tuple of the objects that secure one process of a node.
+
+    `access` authenticates clients and checks their rights. `tls` is None if the node is unsecured or simulated.
+    """
 
     access: AccessControl
     tls: NodeTls | None = None

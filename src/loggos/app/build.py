@@ -133,7 +133,10 @@ class Node:
         self.member.metrics.add(REPLICA_METRICS, lambda: self._replica_metrics(replica))
 
     def _replica_metrics(self, replica: Replica) -> ReplicaMetrics:
-        """Return the source of the log's metrics, and measure the volume again for the next reading: it may have been resized."""
+        """Return the values from which the node's log and disk metrics are read.
+
+        Also measure the size of the data volume in the background, for the next call, because it may have been resized.
+        """
         if self._measuring is None or self._measuring.done():
             self._measuring = self.env.spawner.spawn(self._measure_volume(), "measure-volume")
         return ReplicaMetrics(replica, self.member.volume_bytes)

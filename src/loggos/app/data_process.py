@@ -133,7 +133,10 @@ class DataProcess:
             registration.stop()
 
     def _secure(self, log: RemoteLog, users: UsersStateMachine, metrics: dict[str, MetricSet]) -> AccessControl:
-        """Return the process's access control, and add its metrics to `metrics`."""
+        """Set up TLS and authorization in this child process, and return the object that checks its clients' rights.
+
+        That object's metrics are added to `metrics`.
+        """
         security = secure_process(self._arguments.config, self._env, users, log.read_barrier)
         access = security.access
         if access.is_enabled:

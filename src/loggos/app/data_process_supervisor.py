@@ -50,7 +50,7 @@ class MetricsReceiver(BaseLogListener):
             self._received_s = self._clock.monotonic()
 
     def newest(self) -> tuple[Metric, ...]:
-        """Return the last reported metrics, or an empty tuple if the report is too old."""
+        """Return the metrics that the node's child process last reported, or () if they are older than METRICS_AGE_MS_MAX."""
         return self._metrics if (self._clock.monotonic() - self._received_s) * 1000 < METRICS_AGE_MS_MAX else ()
 
 

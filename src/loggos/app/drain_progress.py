@@ -20,7 +20,7 @@ LISTED_MAX: Final = 20  # partitions that are named, and blockers that are repor
 
 
 class DrainProgress(msgspec.Struct, kw_only=True):
-    """The state of a node's drain, or of the drain that it would need.
+    """A report on how far a node is from having moved all its partitions and blocks to other nodes (its drain).
 
     - `is_down`: its broker and block store are not running.
     - `partitions`, `leaderships`, `blocks`, `block_bytes`: what it still has to hand over.
@@ -46,7 +46,7 @@ class DrainProgress(msgspec.Struct, kw_only=True):
 
 
 class DrainSurvey:
-    """Counts the partitions and blocks that a node must hand over to other nodes before it can leave the cluster.
+    """An accumulator that counts the partitions and blocks that a node must hand over before it can leave the cluster.
 
     `drain` is the operator's request. `refusal` says why it cannot be met, for example because data would be lost.
     """
@@ -115,7 +115,7 @@ class DrainSurvey:
     # --- partitions -------------------------------------------------------------------------------------------------------------
 
     def add_partition(self, row: PartitionRow) -> None:
-        """Count a partition, if the node has a replica of it."""
+        """Count the Kafka partition `row` towards what the draining node must hand over, if that node has a replica of it."""
         topics = self._topics
         topic = topics.topics.get(row.topic)
         if self._node not in row.replicas or topic is None:
@@ -141,9 +141,10 @@ class DrainSurvey:
             self._explain_partition(row, name)
 
     def _lowers_min_insync(self, row: PartitionRow) -> bool:
-        """Return whether, without the node and without the operator's consent, fewer replicas would acknowledge a write.
+        """Return whether removing the draining node would lower the effective min.insync.replicas of the partition `row`.
 
-        A broker caps min.insync.replicas at the number of replicas that are not being added, whether they are up or not.
+        A broker caps that setting at the number of replicas that are not being added, whether they are up or not. The result is
+        False if the operator has agreed to reduce replication.
         """
         if self._drain.reduces_replication or self._node in row.adding:
             return False

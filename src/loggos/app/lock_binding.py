@@ -24,7 +24,10 @@ BindCallback = Callable[[bool | None], None]
 
 
 class LockBinder:
-    """Lets streams and files tie their work to a ZooKeeper-style lock, so that they are notified when the lock is lost."""
+    """A helper with which the broker or the file service makes a writer depend on a ZooKeeper-style lock.
+
+    The service is then notified when the lock is lost, so that it can fence that writer.
+    """
 
     def __init__(self, log: RemoteLog) -> None:
         self._log = log

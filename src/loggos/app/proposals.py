@@ -19,7 +19,7 @@ class OutcomeUnknownError(NotReadyError):
 
 
 class Proposer(BaseLogListener):
-    """Proposes commands to one `TableStateMachine`."""
+    """A helper that proposes commands for one state machine to the replicated log, and lets a coroutine await their results."""
 
     def __init__(self, replica: Replica, machine: int) -> None:
         self._replica = replica
@@ -28,7 +28,7 @@ class Proposer(BaseLogListener):
         replica.subscribe(machine, self)
 
     async def propose(self, command: Command) -> int:
-        """Return the handler's result once this node has applied the command.
+        """Propose a command to the replicated log, wait until this node has applied it, and return the state machine's result.
 
         Raises CommandRejectedError with the state machine's reason, NotReadyError or OverloadedError if nothing was proposed, and
         OutcomeUnknownError if the command may still take effect.

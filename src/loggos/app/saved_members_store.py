@@ -13,7 +13,7 @@ from loggos.security.secrets_directory import SecretsDirectory
 
 
 class SecretsRecordStore:
-    """The file member-<id>.json in a secrets directory, which the nodes of a local cluster may share.
+    """Stores a node's cluster id and member list in the file member-<id>.json of its secrets directory.
 
     The file is small and changes only with the members, so it is written on the event loop. Failures raise ConfigError.
     """
@@ -23,7 +23,7 @@ class SecretsRecordStore:
         self.path = self._secrets.path / f"member-{node}.json"
 
     def read(self) -> MemberRecord | None:
-        """Return the node's record of its cluster, or None if there is none."""
+        """Return the node's saved cluster id and member list, or None if they were never saved."""
         try:
             return decode_record(self.path.read_bytes(), str(self.path))
         except FileNotFoundError:
@@ -32,7 +32,7 @@ class SecretsRecordStore:
             raise ConfigError(f"cannot read {self.path}: {error.strerror}: check its owner") from None
 
     def write(self, record: MemberRecord) -> None:
-        """Replace the node's record of its cluster, atomically and durably."""
+        """Replace the node's saved cluster id and member list with `record`, atomically and durably."""
         self._secrets.write(self.path.name, msgspec.json.encode(record))
 
     async def load(self) -> MemberRecord | None:
@@ -45,5 +45,5 @@ class SecretsRecordStore:
 
 
 def record_store(config: NodeConfig) -> SecretsRecordStore | None:
-    """Return where a node keeps the record of its cluster, or None if it has no secrets directory."""
+    """Return the store for a node's cluster id and member list in its secrets directory, or None without that directory."""
     return SecretsRecordStore(config.security.secrets, config.id) if config.security.secrets else None

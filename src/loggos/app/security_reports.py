@@ -42,7 +42,10 @@ class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
 
 
 class UnsecuredClient(msgspec.Struct, frozen=True):
-    """The open connections from one host to one port that are plain, or to one protocol that are anonymous."""
+    """An entry of a security report: how many connections from one client host lack TLS or authentication.
+
+    `target` is the port of the connections without TLS, or the protocol of the anonymous ones.
+    """
 
     host: str
     target: str
@@ -51,9 +54,10 @@ class UnsecuredClient(msgspec.Struct, frozen=True):
 
 
 class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
-    """The security of one process. `mode` is "off", "mixed" or "enforced". `authorities` are fingerprints, the signer's first.
+    """The message in which one process of a node reports whether it uses TLS, and which CAs it trusts.
 
-    A control process also reports the node's ZooKeeper and console addresses.
+    `mode` is "off", "mixed" (TLS is optional) or "enforced". `authorities` has the CAs' fingerprints, the signing CA's first. A
+    node's main process also reports its ZooKeeper and console addresses.
     """
 
     id: int

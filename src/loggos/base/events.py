@@ -17,7 +17,10 @@ import msgspec
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """The base of all events. An event's tag and field names are sent between processes, so they must never change."""
+    """The base class of the notifications that one replicated state machine passes to another.
+
+    An event's tag and field names are sent between processes, so they must never change.
+    """
 
 
 EventType = type[Event]

@@ -26,7 +26,7 @@ ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
 
 class Clock(Protocol):
-    """A source of time."""
+    """The interface through which a node reads the time, so that a simulation can replace the system's clocks."""
 
     def monotonic(self) -> float:
         """Return monotonic time in seconds, for measuring intervals."""
@@ -36,7 +36,7 @@ class Clock(Protocol):
 
 
 class Entropy(Protocol):
-    """A source of randomness. It is unpredictable in production and derived from the seed in simulation."""
+    """The interface through which a node gets random values: unpredictable in production, and seeded in simulation."""
 
     def token(self, size_bytes: int) -> bytes:
         """Return `size_bytes` random bytes."""
@@ -47,7 +47,7 @@ class Entropy(Protocol):
 
 
 class File(Protocol):
-    """An open file. Offsets and sizes are in bytes.
+    """The interface of an open file, on a real or a simulated disk. Offsets and sizes are in bytes.
 
     Every awaitable method does its work off the event loop, and may raise StorageError or OutOfSpaceError.
     """
@@ -93,7 +93,7 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """The data directory of one process. Paths are relative to it and use '/' as the separator."""
+    """The interface to the real or simulated data directory of one process. Paths are relative to it, and separated by '/'."""
 
     async def open(self, path: str, *, create: bool = False) -> File:
         """Open a file for reading and writing. Raises FileNotFoundError if it does not exist.
@@ -137,7 +137,7 @@ class Disk(Protocol):
 
 
 class Server(Protocol):
-    """A listening socket."""
+    """The interface of a real or simulated listening socket."""
 
     port: int
 
@@ -146,7 +146,7 @@ class Server(Protocol):
 
 
 class Network(Protocol):
-    """TCP connections, and local sockets between processes of one user on one host. A local socket's address is a path."""
+    """The interface for real or simulated TCP connections, and for Unix domain (local) sockets, whose address is a path."""
 
     async def listen(self, host: str, port: int, factory: ProtocolFactory, *, nodes_only: bool = False) -> Server:
         """Listen on a TCP port, with an asyncio protocol from `factory` for each connection. Port 0 picks a free port.
@@ -180,14 +180,14 @@ class Network(Protocol):
 
 
 class Spawner(Protocol):
-    """Starts supervised tasks. A task that raises is reported and stops the node, so no task fails silently."""
+    """The interface for starting asyncio tasks. A task that raises is reported and stops the node, so none fails silently."""
 
     def spawn(self, coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run `coroutine` as a supervised task."""
 
 
 class ChildProcess(Protocol):
-    """A child process of this node."""
+    """The interface through which a node waits for, stops or kills one of its child processes."""
 
     async def wait(self) -> str:
         """Wait for the process to exit, and return a description of how it exited."""
@@ -215,7 +215,7 @@ class ProcessLauncher(Protocol):
 
 
 class Environment(Protocol):
-    """The clock, randomness, disk, network and task spawner of one process of a node. They are either real or simulated."""
+    """The interface that bundles the clock, randomness, disk, network and task spawner of one process, real or simulated."""
 
     clock: Clock
     entropy: Entropy
@@ -342,7 +342,7 @@ class Priority(IntEnum):
 
 
 class Log(Protocol):
-    """The replicated log as a service sees it, whether in the node's main process or from a child process over a local socket."""
+    """The interface through which a service uses the replicated log, in the node's main process or from a child process."""
 
     def propose(self, machine: int, command: bytes, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> None:
         """Propose a command for the state machine with the id `machine`. Commands of one node and one priority keep their order.

@@ -19,7 +19,7 @@ Holder = TypeVar("Holder")
 
 
 class HasTimeout(Protocol):
-    """A lease holder, which states the length of its lease."""
+    """The interface of a lease holder, such as a client session, which states how long its lease lasts."""
 
     @property
     def timeout_ms(self) -> int:
@@ -27,7 +27,7 @@ class HasTimeout(Protocol):
 
 
 class ClusterClock(Protocol):
-    """A source of cluster time, the monotonic clock that is replicated through the log. The `Log` interface is one."""
+    """The interface for reading cluster time, a monotonic clock that is replicated through the log. `Log` implements it."""
 
     @property
     def cluster_ms(self) -> int:

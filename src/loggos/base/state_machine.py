@@ -74,7 +74,7 @@ class CommandRejectedError(Exception):
 
 
 class Outcome(msgspec.Struct, array_like=True):
-    """The result of one command.
+    """The result of applying one command to a replicated state machine.
 
     `codes` holds DONE or an error code, `marks` the handler's return value, and `reason` the error message, if there is one.
     """

@@ -88,7 +88,7 @@ class _ProgressDisplay:
 
 @contextmanager
 def working() -> Iterator[_ProgressDisplay]:
-    """Provide a progress display, and turn the failure of a backup or restore into exit code 1."""
+    """Yield a progress display for a backup or restore command, and turn a failure inside the block into exit code 1."""
     from loggos.app.backup.messages import BackupError
     from loggos.client.admin_api import AdminError
 
@@ -278,7 +278,10 @@ def restore(
 
 
 def _local_configs(data: Path, nodes: int, is_secured: bool) -> list[NodeConfig]:
-    """Return the nodes that `loggos up` runs in a directory, apart from their ports. Raises ConfigError if any has data."""
+    """Return the configurations, with placeholder ports, of the nodes that `loggos up` would run in the directory `data`.
+
+    Raises ConfigError if a node there already has data, which a restore must not overwrite.
+    """
     from loggos.app.backup.restore import check_empty
     from loggos.cli.up import UpOptions, node_configs
     from loggos.node.config import Ports

@@ -55,7 +55,7 @@ class StartOptions:
 
 
 def init(files: NodeFiles, cluster: str | None, machine: MachineOptions, start: StartOptions) -> int:
-    """Found a cluster on this machine unless it has a node, and start the node. Return the exit code."""
+    """Run `loggos init`: create a one-node cluster unless this machine already has a node, and start it. Return the exit code."""
     if start.install:
         systemd.check_installable(files, start.units)
     if files.is_configured:
@@ -136,14 +136,17 @@ def prepare_founder(files: NodeFiles, machine: MachineOptions, cluster: str = "l
 
 
 def check_no_data(files: NodeFiles) -> None:
-    """Raise ConfigError if the data directory of a machine without a configuration file is in use."""
+    """Raise ConfigError if a machine that is being set up for the first time already has a node's data in its data directory."""
     if files.has_data:
         hint = "name its configuration with --config-dir, or use an empty --data"
         raise ConfigError(f"{files.data} holds the data of a node, but {files.config} does not exist: {hint}")
 
 
 def update_config(files: NodeFiles, machine: MachineOptions, cluster: str | None = None) -> NodeConfig:
-    """Apply the flags to the existing configuration file, and return the configuration. Raises ConfigError."""
+    """Apply the command-line options in `machine` to a node's configuration file, and return the resulting configuration.
+
+    Raises ConfigError if that is invalid, or if `cluster` is given and differs from the configured cluster name.
+    """
     table = read(files.config)
     former = validated(table, files)
     if cluster is not None and cluster != former.cluster:
@@ -163,7 +166,7 @@ def update_config(files: NodeFiles, machine: MachineOptions, cluster: str | None
 
 
 def _move_in_profile(path: Path, former: NodeConfig, config: NodeConfig) -> None:
-    """Replace the addresses of a node's former configuration in a profile with those of its current one."""
+    """Update the client profile (connection settings) at `path` after a node's addresses changed from `former` to `config`."""
     moved = {former.client_address: config.client_address, former.console_address: config.console_address}
     profile = load_profile(path)
     cluster = tuple(moved.get(address, address) for address in profile.cluster)
@@ -223,7 +226,10 @@ def _announce(files: NodeFiles, config: NodeConfig, commands: list[str], start: 
 
 @contextmanager
 def _child_node(config: NodeConfig, *, quiet: bool) -> Iterator[ChildNode]:
-    """Run the node in a child process, and enter once it serves. A stop signal, or leaving the block, stops the node."""
+    """A context manager that runs a node in a child process. It waits until the node accepts clients, and yields the child.
+
+    Leaving the block, or a signal such as SIGTERM, stops the node.
+    """
     reports, report_to = os.pipe()
     lifeline, lifeline_writer = os.pipe()
     sys.stdout.flush()

@@ -23,7 +23,10 @@ _SECTIONS: Final = {"kafka": ("Kafka", "streams"), "webhdfs": ("WebHDFS", "files
 
 
 class Target:
-    """The input of `loggos client-config`: a user's profile, and a directory for the files that the printed settings refer to."""
+    """The context in which `loggos client-config` generates a client's settings.
+
+    It holds a user's addresses and credentials (`profile`), and a directory for the files that those settings refer to.
+    """
 
     def __init__(self, profile: Profile, directory: Path) -> None:
         self.profile = profile

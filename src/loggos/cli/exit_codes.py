@@ -28,7 +28,10 @@ _START_HINT = "Start a cluster with `loggos up`, or give its address with {optio
 
 
 class Situation(Enum):
-    """A way in which a command can end. `template` is its message, or "" if the message depends on the command."""
+    """An enum of the ways in which a CLI command can end, each with its exit code.
+
+    `template` is the error message to print, or "" if the message depends on the command.
+    """
 
     SUCCESS = ExitCode.OK, "The command succeeded, or a signal stopped `up`, `node`, `init` or `join`."
     NOT_FOUND = (

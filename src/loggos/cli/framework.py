@@ -54,7 +54,7 @@ def current_profile() -> Profile | None:
 
 
 def cluster_or_profile(cluster: str) -> str:
-    """Return the given ZooKeeper addresses, or those of the profile if there is one and the default address was given."""
+    """Return the --cluster value `cluster`, or if that is the default, the ZooKeeper addresses in the user's profile, if any."""
     try:
         profile = current_profile() if cluster == DEFAULT_CLUSTER else None
     except ConfigError:
@@ -116,7 +116,7 @@ def _with_profile(profile: ProfileOption = None) -> None:
 
 
 def _profile_option() -> Any:
-    """Return an option --profile that is not passed to the command's function."""
+    """Return a --profile option to add to a command. It sets $LOGGOS_PROFILE, and is not passed to the command's function."""
     app = typer.Typer(add_completion=False)
     app.command()(_with_profile)
     (option,) = typer.main.get_command(app).params

@@ -49,7 +49,10 @@ _PROBE_CONNECTIONS_MAX: Final = 64  # nodes that still dial a former member at t
 
 
 class _JoinerProfile(Profile, frozen=True):
-    """Trusts the token's CA whatever the dates of its certificates, as nodes do, since a fresh machine's clock may be wrong."""
+    """The TLS client settings of a machine that is joining a cluster.
+
+    They ignore the validity dates of certificates, as nodes do, because a freshly installed machine's clock may be wrong.
+    """
 
     def ssl_context(self) -> ssl.SSLContext:
         context = super().ssl_context()
@@ -98,7 +101,10 @@ def join(
 def enrol(
     files: NodeFiles, console: tuple[str, int], token: JoinToken, machine: MachineOptions, *, wants_vote: bool = True
 ) -> NodeConfig:
-    """Make this machine a member, and write its secrets and configuration. Starts nothing, and can be repeated if interrupted."""
+    """Join this machine to a cluster with a one-time `token`, write its secrets and configuration, and return the latter.
+
+    This does not start the node, and can be repeated if it is interrupted.
+    """
     _check_same_cluster(files, token)
     check_no_data(files)
     ca, own_host = fetch_authority(console, token.fingerprint)
@@ -141,9 +147,10 @@ def _check_same_cluster(files: NodeFiles, token: JoinToken) -> None:
 
 
 def fetch_authority(console: tuple[str, int], fingerprint: str) -> tuple[str, str]:
-    """Return the CA certificate with this fingerprint as PEM, and the IP address from which this machine reaches the node.
+    """Download the cluster's CA certificate with this fingerprint from the node whose admin API is at `console`.
 
-    The server is not verified yet, so it is sent no secret. Raises ConnectError, or CommandError if it is another cluster's.
+    Return it as PEM, with the local IP address of that connection. The server is not verified yet, so it is sent no secret.
+    Raises ConnectError, or CommandError if the node has no such CA.
     """
     address = join_address(*console)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -170,7 +177,10 @@ def fetch_authority(console: tuple[str, int], fingerprint: str) -> tuple[str, st
 
 
 def _check_reachable(api: AdminClient, config: NodeConfig, request: dict[str, Any]) -> None:
-    """Have the cluster connect to this machine's peer port. Raises CommandError if its connection went elsewhere."""
+    """Check that the cluster can connect to this joining machine's node-to-node port.
+
+    Raises CommandError if the cluster reaches another machine at that address.
+    """
     family, _, _, _, address = socket.getaddrinfo(config.host, config.own_address[1], type=socket.SOCK_STREAM)[0]
     with socket.create_server(address, family=family, backlog=_PROBE_CONNECTIONS_MAX) as server:
         expected = call_repeatable(api, "members/probe", **request)["sent"].encode()

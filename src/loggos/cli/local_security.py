@@ -23,7 +23,10 @@ _RETRY_S: Final = 0.1
 
 
 def create_secrets(configs: Sequence[NodeConfig]) -> None:
-    """Give each node that has no secrets yet those of the others, or of a fresh CA. Raises ConfigError."""
+    """Give each node of a local cluster that has no secrets directory a copy of the cluster's CA. Raises ConfigError.
+
+    If no node has a CA yet, one is created.
+    """
     directories = [SecretsDirectory(config.security.secrets) for config in configs]
     source = next((directory for directory in directories if directory.exists()), None)
     if source is None:
@@ -35,7 +38,7 @@ def create_secrets(configs: Sequence[NodeConfig]) -> None:
 
 
 def ensure_admin_profile(configs: Sequence[NodeConfig], path: Path) -> Profile:
-    """Write the administrator's profile for these running nodes, and return it.
+    """Write the user admin's profile (addresses, CA and secret) for a running cluster to `path`, and return it.
 
     A secret that is already in the file is kept if it still works. Otherwise the user is created, or gets another secret.
     """
@@ -57,7 +60,10 @@ def ensure_admin_profile(configs: Sequence[NodeConfig], path: Path) -> Profile:
 
 
 def _working_secret(as_node: Profile, path: Path) -> str:
-    """Return the administrator's secret in the file, or "" if there is none that the cluster accepts."""
+    """Return the administrator's secret from the profile file at `path`, or "" if it is missing or the cluster rejects it.
+
+    `as_node` supplies the addresses and CAs with which the secret is tried.
+    """
     try:
         profile = replace(as_node, user=ADMIN_USER, secret=load_profile(path).secret)
         AdminClient(profile.consoles, profile).call("users/list")

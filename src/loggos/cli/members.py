@@ -53,7 +53,7 @@ ExpiresOption = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class _Session:
-    """A client of the admin API, the nodes that it has listed, and the file of its profile if it has one."""
+    """The context of one `loggos members` command: an admin API client, the cluster's nodes, and any profile file in use."""
 
     api: AdminClient
     members: list[Member]
@@ -61,7 +61,10 @@ class _Session:
 
 
 def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: Path | None, cluster: str) -> _Session:
-    """Sign in as the options say, or else with the secrets of this machine's node. List the nodes, and update the profile."""
+    """Connect to the admin API for a `loggos members` command, and return the client with the list of the cluster's nodes.
+
+    Without options, it signs in with the secrets of this machine's node. A `profile` file gets the nodes' current addresses.
+    """
     is_unspecified = profile is None and secrets is None and not console and cluster == DEFAULT_CLUSTER
     if config_dir is None and is_unspecified:
         config_dir = _own_node_directory()
@@ -81,7 +84,10 @@ def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: 
 
 
 def _own_node_directory() -> Path | None:
-    """Return the default configuration directory if it has a node. Raises ConfigError if only root could use the node."""
+    """Return the default configuration directory if a node is configured there, and otherwise None.
+
+    Raises ConfigError if the system-wide directory exists but this user cannot read it.
+    """
     files = NodeFiles(*default_directories())
     if files.is_configured:
         return files.directory

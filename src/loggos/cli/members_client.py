@@ -27,7 +27,10 @@ _POLL_S: Final = 1.0
 
 
 def call_repeatable(api: AdminClient, route: str, **arguments: Any) -> Any:
-    """Call a route that is safe to repeat, and keep trying while the cluster may just be electing a leader."""
+    """Make the idempotent admin API call `route`, and return its result.
+
+    If no node responds or the outcome is unknown, as during a leader election, it is retried for up to RETRY_FOR_S.
+    """
     deadline = time.monotonic() + RETRY_FOR_S
     while True:
         try:
@@ -57,13 +60,16 @@ def member_id(member: Member) -> dict[str, int]:
 
 
 def avoiding(api: AdminClient, members: Sequence[Member], leaving: Member) -> AdminClient:
-    """Return a client that knows all running nodes, and asks the node that is leaving only if no other responds."""
+    """Return an admin API client that tries all connected `members`, with the node `leaving` last, as it is about to stop."""
     consoles = dict.fromkeys([*api.consoles, *(each["console"] for each in members if each["console"] and each["is_connected"])])
     return AdminClient(sorted(consoles, key=lambda console: console == leaving["console"]), api.profile)
 
 
 def removal_obstacle(members: Sequence[Member], leaving: Member) -> str:
-    """Return why removing a member would cost the quorum, or "". The leader checks this too, but only after the drain."""
+    """Return why no majority of voters would be running after the member `leaving` is removed, or "" if one would.
+
+    The leader checks this too, but only after all data has been moved off that member.
+    """
     if leaving["role"] != "voter":
         return ""
     remaining = [each for each in members if each["role"] == "voter" and each["node"] != leaving["node"]]
@@ -77,7 +83,7 @@ def removal_obstacle(members: Sequence[Member], leaving: Member) -> str:
 
 
 def voter_warnings(members: Sequence[Member]) -> list[str]:
-    """Return what the operator should know about the number of voters and their condition."""
+    """Return warnings for the operator if one more failure would stop the cluster, or a node is waiting to become a voter."""
     voters = [each for each in members if each["role"] == "voter"]
     learners = [each for each in members if each["role"] == "learner"]
     running = sum(each["is_connected"] for each in voters)
@@ -106,9 +112,9 @@ def describe_loss(progress: Progress) -> str:
 
 
 def wait_for_drain(api: AdminClient, member: Member, is_done: Callable[[Progress], bool]) -> Progress:
-    """Print a drain's progress on standard error until `is_done`, and return the last one.
+    """Wait while data is moved off `member`, printing progress on standard error, until `is_done(progress)` is true.
 
-    Raises CommandError if the drain is cancelled, or stays blocked for STALLED_AFTER_S.
+    Return that progress report. Raises CommandError if the move (the drain) is cancelled, or stays blocked for STALLED_AFTER_S.
     """
     node = member["node"]
     continues = f"the drain continues; `loggos members drain {node} --cancel` ends it"
@@ -133,7 +139,7 @@ def wait_for_drain(api: AdminClient, member: Member, is_done: Callable[[Progress
 
 
 def with_addresses(profile: Profile, nodes: Sequence[Mapping[str, str]], *, is_forced: bool = False) -> Profile:
-    """Return the profile with the addresses of these nodes, from the call `members/addresses`.
+    """Return a copy of a client's profile (its connection settings) with the current addresses of `nodes`.
 
     A profile that names none of the nodes, for example only a load balancer, stays as it is unless `is_forced`. For a node whose
     addresses are unknown because it is down, the profile keeps those that it has for the node's host.
@@ -153,7 +159,11 @@ def with_addresses(profile: Profile, nodes: Sequence[Mapping[str, str]], *, is_f
 
 
 def refresh_profile(api: AdminClient, path: Path, *, is_forced: bool = False) -> None:
-    """Write the nodes' current addresses into a profile, and say so if they have changed. A failure to write only warns."""
+    """Write the nodes' current addresses into the client profile (connection settings) at `path`, if they have changed.
+
+    A change, or a failure to write, is reported on standard error. A profile that names none of the nodes, for example only a
+    load balancer, is changed only if `is_forced`.
+    """
     profile = load_profile(path)
     current = with_addresses(profile, call_repeatable(api, "members/addresses"), is_forced=is_forced)
     if current != profile:

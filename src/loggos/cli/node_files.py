@@ -38,16 +38,17 @@ def default_directories() -> tuple[Path, Path]:
 
 @dataclass(frozen=True, slots=True)
 class NodeFiles:
-    """A node's data directory, and the directory of its configuration and secrets. Both paths are absolute."""
+    """The absolute paths of a node's data directory and configuration directory, with methods to read and write its settings."""
 
     data: Path
     directory: Path
 
     @classmethod
     def locate(cls, data: Path | str | None = None, directory: Path | str | None = None) -> NodeFiles:
-        """Return the directories for the values of --data and --config-dir. Raises ConfigError if they are not usable.
+        """Return a node's data and configuration directories, given the values of --data and --config-dir or None for defaults.
 
-        The configuration of a data directory that is not the default one is beside it, so that one machine can hold several.
+        For a custom data directory DATA, the default configuration directory is DATA-config, so that one machine can hold several
+        nodes. Raises ConfigError if a value is empty, contradicts the configuration file, or puts that file inside DATA.
         """
         from loggos.node.config import read
 

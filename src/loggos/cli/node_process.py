@@ -49,7 +49,7 @@ MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # takes the 
 
 
 class StartupReporter:
-    """Reports to the parent process, as JSON lines on a pipe, that the node serves or why it does not.
+    """Reports to a node's parent process, as JSON lines on a pipe, that the node accepts clients or why it cannot start.
 
     Without a pipe, only a failure is reported, on standard error. With one, the parent prints the messages.
     """

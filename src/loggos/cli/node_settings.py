@@ -72,9 +72,10 @@ def first_settings(files: NodeFiles, cluster: str, node: int, options: MachineOp
 
 
 def with_options(table: Mapping[str, Any], options: MachineOptions, detect: Callable[[], str] = detect_host) -> Table:
-    """Return a configuration with the given flags applied. Raises ConfigError if others could not reach the node.
+    """Return a copy of the node configuration `table` with the command-line `options` applied.
 
-    If the machine has lost the node's IP address and no flag names another, `detect` finds the current one.
+    If the configured IP address is not one of this machine's and no option names another, `detect` finds the current one. Raises
+    ConfigError if other nodes could not reach the resulting address.
     """
     changed = {key: dict(value) if isinstance(value, dict) else value for key, value in table.items()}
     former, port = parse_address(table["address"])
@@ -100,7 +101,10 @@ def with_options(table: Mapping[str, Any], options: MachineOptions, detect: Call
 
 
 def with_cluster_settings(table: Mapping[str, Any], shared: Mapping[str, Mapping[str, Any]]) -> Table:
-    """Return a configuration with the sections that all nodes of a cluster share, and without services that it does not run."""
+    """Return a joining node's configuration `table` merged with the sections `shared` that the cluster has sent it.
+
+    The node's own keys take precedence. A service whose section is not in `shared` is left out, as the cluster does not run it.
+    """
     merged = {key: value for key, value in table.items() if key not in sections()}
     for name, section in shared.items():
         merged[name] = {**section, **table.get(name, {})}

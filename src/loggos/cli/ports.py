@@ -164,9 +164,10 @@ def assign_ports(host: str, nodes: int, base: int | None, notify: Callable[[str]
 
 
 def avoid_ports_in_use(host: str, wanted: list[Ports], notify: Callable[[str], None]) -> list[Ports]:
-    """Return the wanted ports, replacing those in use.
+    """Return the `wanted` ports of a local cluster's nodes, with free ports in place of those in use.
 
-    If a ZooKeeper port is in use, the whole cluster moves. A console or peer port that is in use moves alone.
+    If a ZooKeeper port is in use, all ports move to another range. A console or peer port that is in use moves alone. `notify`
+    gets a message when a ZooKeeper or console port moves.
     """
     busy = [ports.zookeeper for ports in wanted if not is_free(host, ports.zookeeper)]
     if busy:

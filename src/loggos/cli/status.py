@@ -43,7 +43,7 @@ _INTERNAL_SERVICES: Final = ("replicas", "blocks")  # only other nodes connect t
 
 
 def send_four_letter_word(host: str, port: int, word: bytes, timeout_s: float) -> str:
-    """Send a ZooKeeper four-letter word and return the whole response. Raises OSError if the node cannot be reached in time."""
+    """Send a ZooKeeper four-letter word and return the whole response. Raises OSError on a failure or after `timeout_s`."""
     with open_connection((host, port), timeout_s) as connection:
         connection.sendall(word)
         pieces = []

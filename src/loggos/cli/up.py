@@ -46,7 +46,7 @@ POLL_INTERVAL_S = 0.1  # how often the parent checks its children
 
 
 class NoQuorumError(LoggosError):
-    """Fewer than a majority of the local cluster's nodes can start, or begin to serve in time."""
+    """Raised if fewer than a majority of a local cluster's nodes start and accept clients before the start timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +236,10 @@ class ClusterSupervisor:
             os._exit(code)
 
     def _remove_if_orphan(self, child: ChildNode) -> None:
-        """Clean up a temporary directory if the parent was killed. Each node removes its own data, and the last one the rest."""
+        """In a node's process, delete its temporary data if `loggos up` was killed and so cannot do that itself.
+
+        The last node to exit also removes the cluster's temporary directory.
+        """
         if self._temporary is not None and select.select([self._lifeline], [], [], 0)[0]:
             shutil.rmtree(child.config.data, ignore_errors=True)
             if self.options.secure:
@@ -314,9 +317,10 @@ class ClusterSupervisor:
         self.notify(f"{what}; the others continue without it")
 
     def _should_stop_waiting(self, times: int) -> bool:
-        """Return True if the cluster can run without the nodes that are still starting, and False to wait for them longer.
+        """After the start timeout has passed `times` times, return whether to stop waiting for nodes that are still starting.
 
-        `times` is how often the start timeout has passed. Raises NoQuorumError if that is too often and no quorum serves.
+        The result is True if a majority of the nodes accepts clients. Otherwise raises NoQuorumError once `times` reaches
+        UP_START_TIMEOUT_FACTOR.
         """
         waiting = [child.number for child in self.children if child.is_starting]
         waited_s = times * self.options.start_timeout_ms / 1000
@@ -399,7 +403,7 @@ class ClusterSupervisor:
         return status
 
     def stop(self) -> None:
-        """Send SIGTERM to all nodes and SIGKILL to those that do not exit in time, then remove the temporary directory."""
+        """Send SIGTERM to all nodes, and SIGKILL after UP_STOP_TIMEOUT_MS. Then remove the cluster's data if it is temporary."""
         self.stopping = True
         for child in self.children:
             self._signal(child, signal.SIGTERM)

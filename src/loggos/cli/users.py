@@ -130,7 +130,10 @@ def set_roles(
 
 
 def _profile_path(name: str, output: Path | None) -> Path:
-    """Return where the profile goes. It is checked first, because a secret that cannot be saved is lost."""
+    """Return the path for a user's credentials file: `output`, or else NAME.profile. Raises ConfigError if it is not writable.
+
+    Call this before the user's secret is created, because a secret that cannot be saved is lost.
+    """
     path = output or Path(f"{name.replace('/', '_')}.profile")
     if os.path.isdir(path) or not os.access(path.parent, os.W_OK | os.X_OK):
         raise ConfigError(f"cannot write the profile {path}: name a file in a writable directory with --output")
@@ -138,7 +141,7 @@ def _profile_path(name: str, output: Path | None) -> Path:
 
 
 def _blank_profile(api: AdminClient, name: str) -> Profile:
-    """Return a profile without a secret, with the cluster's current addresses and CAs."""
+    """Return client settings for the user `name` with the cluster's current addresses and CAs. The caller adds the secret."""
     from loggos.security.profile import Profile
 
     access = api.call("security/client-settings")

@@ -29,7 +29,10 @@ _MONITOR_PAGES: Final = {"/", "/metrics", "/status", "/commands/mntr", "/command
 
 
 def page_right(path: str) -> Right:
-    """Return who may read a page. A page that is not listed here may show paths or sessions, so it is for administrators."""
+    """Return the access level that the console page at `path` requires.
+
+    Pages other than the known public and monitoring ones may show paths or sessions, so they require an administrator.
+    """
     if path in _OPEN_PAGES or path.startswith("/health/"):
         return Right.ANYONE
     return Right.MONITOR if path in _MONITOR_PAGES or path.startswith("/why/") else Right.ADMIN

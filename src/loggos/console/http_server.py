@@ -46,12 +46,12 @@ Page = Callable[[ConsoleRequest], ConsoleResponse]
 
 
 class Gate(Protocol):
-    """Answers the requests that need a signed-in user, which may take time."""
+    """The interface to which the HTTP server hands the requests that need authentication, to be answered asynchronously."""
 
     spawner: Spawner
 
     def intercepts(self, request: ConsoleRequest) -> bool:
-        """Return whether `respond` must answer this request."""
+        """Return whether this HTTP request needs authentication, so that the server must pass it to `respond`."""
         ...
 
     async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:

@@ -26,7 +26,7 @@ _READ_BYTES: Final = 64 << 10
 
 
 class PreforkedChild(Protocol):
-    """A child process that was forked in advance and is waiting for the name of its program. prefork.py implements it."""
+    """The interface of a child process that was forked in advance, and waits for the name of a function to run (prefork.py)."""
 
     pid: int
     directory: str

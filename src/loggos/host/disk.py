@@ -262,7 +262,10 @@ class HostFile:
         self._direct = direct_io.NONE
 
     def _can_write_sync(self, chunks: Sequence[Buffer]) -> bool:
-        """Return whether one system call can write these chunks and leave the whole file durable."""
+        """Return whether one synchronous write (RWF_DSYNC) can write these chunks and leave the whole file durable.
+
+        Such a write syncs only its own bytes, so the file must have no earlier unsynced writes.
+        """
         return self._disk.calls.has_write_sync and self._is_open and not self._is_unsynced and len(chunks) <= _VECTORS_MAX
 
     def _failed(self, what: str, error: OSError) -> StorageError | OutOfSpaceError:
@@ -274,7 +277,10 @@ class HostFile:
 
 
 class HostDisk:
-    """One real data directory, which this class creates and locks. Tests pass `calls` to inject failing system calls."""
+    """Implements the `Disk` interface for a real data directory, which it creates and locks.
+
+    Tests pass `calls` to inject failing system calls.
+    """
 
     def __init__(
         self,
@@ -299,7 +305,7 @@ class HostDisk:
     def close(self) -> None:
         """Finish the pending writes, stop the I/O threads and unlock the data directory, blocking the calling thread.
 
-        Writes that the disk does not confirm in time are abandoned, and the directory then stays locked until the process exits.
+        Writes that take longer than `close_timeout_s` are abandoned, and the directory then stays locked until the process exits.
         """
         if self._stop_journal(self._close_timeout_s):
             self._release()

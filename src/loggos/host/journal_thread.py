@@ -45,7 +45,7 @@ class WritableFile(Protocol):
 
 
 class Write(NamedTuple):
-    """One write, and the future that completes when it is durable."""
+    """A file write that is queued for the journal's I/O thread, with the future that completes when it is durable."""
 
     file: WritableFile
     offset: int
@@ -54,7 +54,7 @@ class Write(NamedTuple):
 
 
 class JournalThread:
-    """Makes submitted writes durable in order, and completes their futures on the event loop."""
+    """A background thread that writes and syncs submitted file writes in order, and completes their futures on the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

@@ -69,7 +69,10 @@ class HandshakeQueue:
 
 
 class _Accepted(TlsConnection):
-    """An incoming connection. The listener sees it at once, so the listener's limits and deadlines cover the handshake."""
+    """An incoming TCP connection, which uses TLS if its first byte begins a TLS handshake.
+
+    The server's protocol is attached before the handshake, so that the server's connection limits and timeouts cover it.
+    """
 
     def __init__(self, network: SecureNetwork, application: asyncio.BaseProtocol, is_node: bool) -> None:
         super().__init__(application)
@@ -138,9 +141,10 @@ class _Accepted(TlsConnection):
 
 
 class _Dialled(TlsConnection):
-    """An outgoing connection to another node. The application sees it only once it is established.
+    """An outgoing connection to another node, with TLS if `context` is given.
 
-    `established` becomes True then, or False if the other side closed the connection without speaking TLS.
+    The future `established` becomes True once the handshake is done, or False if the other side closed the connection without
+    speaking TLS. The application's protocol sees the connection only after it is established.
     """
 
     def __init__(self, network: SecureNetwork, application: asyncio.BaseProtocol, context: ssl.SSLContext | None) -> None:
@@ -182,7 +186,10 @@ class _Dialled(TlsConnection):
 
 
 class SecureNetwork:
-    """Implements `Network`. `contexts` returns the TLS contexts for a connection that is being opened."""
+    """A wrapper that adds TLS to the TCP connections of another `Network`.
+
+    `contexts` is called for each connection that is being opened, and returns the current TLS contexts.
+    """
 
     def __init__(
         self,
@@ -222,7 +229,7 @@ class SecureNetwork:
             connection.abort()
 
     def close_node_connections_soon(self) -> None:
-        """Close the present connections between nodes, so that both sides must show their certificates again."""
+        """Close all connections between nodes after DISTRUST_DELAY_S, so that both sides must show their certificates again."""
         for connection in (*self.between_nodes, *self.unidentified):
             asyncio.get_running_loop().call_later(DISTRUST_DELAY_S, connection.abort)
 

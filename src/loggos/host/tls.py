@@ -209,7 +209,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         return False
 
     def _deliver_plain(self) -> bool:
-        """Pass unencrypted input on, and return whether more is left."""
+        """On a connection without TLS, pass received bytes to the application's protocol, and return whether more are left."""
         data = self._input
         if not data:
             return False
@@ -241,7 +241,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             asyncio.get_running_loop().call_soon(self._resume)
 
     def _resume(self) -> None:
-        """Deliver the input that was held back. The socket resumes only afterwards, so that held-back input cannot pile up."""
+        """After the application has resumed reading, deliver the input that was buffered while it was paused.
+
+        Reading from the socket resumes only afterwards, so that the buffered input cannot pile up.
+        """
         if not self.is_handshaking:
             self._deliver_all()
         if self._is_paused or self.socket.is_closing():

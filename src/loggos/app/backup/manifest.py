@@ -18,14 +18,17 @@ Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A few megabytes of a backup's data. They are stored in the object that is named by their SHA-256."""
+    """A reference, in a backup's manifest, to a few megabytes of its data. They are stored in a file named by their SHA-256."""
 
     sha256: Sha256
     size: int
 
 
 class BatchPiece(Piece, frozen=True, array_like=True, gc=False):
-    """A piece with the record batches from offset `start` up to `end`. `epoch` is the leader epoch of its last batch."""
+    """A reference, in a backup's manifest, to the stored Kafka record batches from offset `start` up to `end`.
+
+    `epoch` is the leader epoch of the last of those batches.
+    """
 
     start: int
     end: int
@@ -33,9 +36,10 @@ class BatchPiece(Piece, frozen=True, array_like=True, gc=False):
 
 
 class PartitionEntry(msgspec.Struct, frozen=True):
-    """The records of one partition from offset `start` up to `end`. `topic` is the topic's id, and `name` its name.
+    """The entry in a backup's manifest for one Kafka partition, with its records from offset `start` up to `end`.
 
-    `version` is 0 if no record was compacted away, and otherwise identifies the compacted segments that were copied.
+    `topic` is the topic's id, and `name` its name. `version` is 0 if no record was compacted away, and otherwise identifies the
+    compacted segments that were copied.
     """
 
     topic: bytes
@@ -48,16 +52,17 @@ class PartitionEntry(msgspec.Struct, frozen=True):
 
 
 class BlockEntry(msgspec.Struct, frozen=True):
-    """The committed part of one block's file, with its checksums."""
+    """The entry in a backup's manifest for one block of the file system: its id, and references to its stored bytes."""
 
     id: int
     pieces: list[Piece]
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """One backup: the cluster named `cluster` at the log entry `index`, which was written at `wall_ms`.
+    """The table of contents of one backup, which refers to all of its data.
 
-    `release` is the version of Loggos that took it. `state` is a snapshot of all state machines.
+    The backup shows the cluster named `cluster` as of the log entry `index`, which was written at `wall_ms`. `release` is the
+    version of Loggos that took it. `state` refers to a snapshot of all replicated state machines.
     """
 
     name: str
@@ -71,7 +76,7 @@ class Manifest(msgspec.Struct, frozen=True):
     blocks: list[BlockEntry]
 
     def pieces(self) -> Iterator[Piece]:
-        """Yield every piece that a restore of this backup reads."""
+        """Yield a reference (SHA-256 and size) to each stored piece of the backup's metadata snapshot, partitions and blocks."""
         yield from self.state
         for partition in self.partitions:
             yield from partition.pieces

@@ -25,7 +25,10 @@ class BackupError(LoggosError):
 
 
 class FrameType(IntEnum):
-    """The frames (node/wire.py) between the two processes of a node: one request, and then its result or the reason it failed."""
+    """The types of message with which a node's main process fetches backup data from its child process.
+
+    A connection carries one request, and then its result or the reason why it failed.
+    """
 
     REQUEST = 1
     DONE = 2
@@ -33,10 +36,10 @@ class FrameType(IntEnum):
 
 
 class Begun(msgspec.Struct, frozen=True):
-    """A backup that has begun, as the node that keeps its copy of the replicated state describes it.
+    """The response to a client that has begun a backup. It names the backup, and says where to read its data.
 
-    `consoles` has the console address of each node with a live data process. `leaders` are the nodes that lead any of the
-    `partitions`, and `offline` names some of the partitions without a leader.
+    `node` has saved the snapshot of the cluster's metadata. `consoles` has the HTTP address of each node that serves partitions
+    or blocks. `leaders` are the nodes that lead any partition, and `offline` names some of the partitions without a leader.
     """
 
     name: str
@@ -53,7 +56,7 @@ class Begun(msgspec.Struct, frozen=True):
 
 
 class DataRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="read"):
-    """A request to a data process, which serves it only while the named backup holds its lease."""
+    """The base class of a backup client's requests for partition or block data. A node serves them only while `backup` runs."""
 
     backup: str
 
@@ -63,7 +66,10 @@ class ReadCuts(DataRequest, frozen=True, tag="cuts"):
 
 
 class ReadBatches(DataRequest, frozen=True, tag="batches"):
-    """Asks for record batches from `offset` up to `until`, of a partition that the backup copies from `start` up to `end`."""
+    """A backup client's request for the Kafka record batches of one partition from `offset` up to `until`.
+
+    `start` and `end` are the whole range of offsets that the backup copies from that partition.
+    """
 
     topic: Annotated[bytes, msgspec.Meta(max_length=16)]
     number: Offset
@@ -85,7 +91,7 @@ AnyDataRequest = ReadCuts | ReadBatches | ReadBlock
 
 
 def state_chunks(piece: bytes) -> Iterator[bytes]:
-    """Yield the snapshot chunks in one piece of the replicated state."""
+    """Split `piece`, a stored part of a backup's metadata snapshot, into its length-prefixed chunks, and yield them."""
     at = 0
     while at < len(piece):
         start = at + CHUNK_LENGTH.size

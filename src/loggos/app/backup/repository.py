@@ -91,7 +91,7 @@ class Repository:
     # --- objects ----------------------------------------------------------------------------------------------------------------
 
     def object_sizes(self) -> dict[str, int]:
-        """Return the size in bytes of every stored object, by its SHA-256."""
+        """Return the size in bytes of every data file in the backup repository, keyed by the SHA-256 that names it."""
         return {_base_name(path): size for path, size in self._object_files().items() if _OBJECT.fullmatch(path)}
 
     def unfinished_objects(self) -> list[str]:
@@ -99,9 +99,9 @@ class Repository:
         return [path for path in self._object_files() if _UNFINISHED_OBJECT.fullmatch(path)]
 
     def _object_files(self) -> dict[str, int]:
-        """Return the size of each file below objects/, by its path. A directory that cannot be read counts as empty.
+        """Return the size of each data file of the backup repository, by its path. An unreadable directory counts as empty.
 
-        That is safe: a backup then stores its objects again, and a prune finds that the backups lack them.
+        That is safe: a backup then stores that data again, and a prune stops because the backups that it should keep lack it.
         """
         with self._explained("list", "objects"), suppress(FileNotFoundError):
             self._fs.invalidate_cache()
@@ -111,7 +111,7 @@ class Repository:
         return {}
 
     def read_piece(self, piece: Piece) -> bytes:
-        """Return the data of a piece. Raises BackupError if its object is missing or fails its checksum."""
+        """Return the backup data that is stored under the SHA-256 in `piece`. Raises BackupError if it is missing or corrupt."""
         path = object_path(piece.sha256)
         data = self.read(path)
         if data is None:
@@ -167,7 +167,10 @@ class Repository:
 
 
 class RepositoryLock:
-    """Keeps prunes from starting during a backup, and backups during a prune. Use it in `with`, and `refresh` it often."""
+    """A lock file in a backup repository, which keeps a backup and a prune (deletion of old backups) from running together.
+
+    Use it in `with`, and call `refresh` often, because a lock that is not refreshed expires.
+    """
 
     def __init__(self, repository: Repository, kind: LockKind) -> None:
         self._repository = repository
@@ -209,7 +212,10 @@ class RepositoryLock:
         self._written_s = now_s
 
     def refresh(self) -> None:
-        """Keep the lock. Raises BackupError if that comes so late that others may have taken the lock for stale."""
+        """Rewrite the lock file if it is older than LOCK_REFRESH_S, so that other processes do not consider it abandoned.
+
+        Raises BackupError if it was older than LOCK_VALID_S, because another process may have ignored it by then.
+        """
         written_s = self._written_s
         if self._repository.clock() - written_s > LOCK_REFRESH_S:
             self._write()

@@ -90,9 +90,9 @@ def _voters(config: NodeConfig) -> list[int]:
 
 
 def _leave_former_cluster(config: NodeConfig) -> None:
-    """Delete all records of the former cluster from the secrets directory, which the other nodes share or copy.
+    """Delete the backed-up cluster's member lists from the node's secrets directory, which other nodes share or copy.
 
-    A node with such a record would wait for its former members.
+    A restored node that found such a list would wait for the members of that cluster.
     """
     records = record_store(config)
     if records is None:
@@ -104,7 +104,7 @@ def _leave_former_cluster(config: NodeConfig) -> None:
 
 
 class Restore:
-    """The restore of one backup. Call `load`, and then `write` once."""
+    """An operation that restores one backup into a node's empty data directory. Call `load`, and then `write` once."""
 
     def __init__(self, repository: Repository, manifest: Manifest, progress: Progress = no_progress) -> None:
         self._repository = repository
@@ -119,7 +119,10 @@ class Restore:
     # --- checking ---------------------------------------------------------------------------------------------------------------
 
     def load(self) -> None:
-        """Check the whole backup, and load its state. Nothing is written. Raises BackupError if it is damaged or incomplete."""
+        """Verify all checksums of the backup, and load its snapshot of the cluster's metadata into memory.
+
+        Nothing is written. Raises BackupError if the backup is damaged or incomplete.
+        """
         name = self._manifest.name
         if problems := Verifier(self._repository, self._progress).problems(self._manifest):
             more = f", and {len(problems) - 1} more objects are bad" if len(problems) > 1 else ""
@@ -136,7 +139,10 @@ class Restore:
         self._check_complete()
 
     def _end_activity(self) -> None:
-        """End the sessions, uploads, undecided transactions and backups that were in progress, and forget the former nodes."""
+        """Remove from the restored metadata everything that depends on the clients and nodes of the backed-up cluster.
+
+        This ends ZooKeeper sessions, uploads, undecided transactions and running backups, and forgets the nodes and join tokens.
+        """
         registry = self._registry
         members = cast(MembersStateMachine, registry.machines[MEMBERS])
         end_sessions(registry, cast(CoordinationStateMachine, registry.machines[MACHINE_ID]))
@@ -151,7 +157,7 @@ class Restore:
             backups.backups.put(replace(backups.backups[name], expires_ms=0, is_complete=name == self._manifest.name))
 
     def _check_complete(self) -> None:
-        """Raise BackupError unless the manifest lists every partition and block that the state refers to."""
+        """Raise BackupError unless the backup contains every partition and block that its own metadata snapshot refers to."""
         listed_partitions = {(entry.topic, entry.number) for entry in self._manifest.partitions}
         listed_blocks = {entry.id: sum(piece.size for piece in entry.pieces) for entry in self._manifest.blocks}
         has_blocks = all(listed_blocks.get(block.id, 0) == stored_size(block) for block in self._files.blocks.all)
@@ -187,7 +193,7 @@ class Restore:
             await env.close()
 
     async def _write_data(self, path: Path, node: int) -> int:
-        """Write the partitions and blocks into the directory of a data process, and return the directory's id."""
+        """Write the backup's partitions and blocks into the directory `path`, and return that directory's random id."""
         env = HostEnvironment(path)
         try:
             for folder in (PARTITIONS_FOLDER, BLOCKS_FOLDER):

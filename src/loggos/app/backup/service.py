@@ -1,8 +1,8 @@
-"""The part of a backup that runs in a node's control process: its lease, and the copy of the replicated state.
+"""The part of a backup that runs in a node's main process: it pauses deletions, and saves the cluster's metadata.
 
-The node that a client asks to begin a backup starts a snapshot at the moment it applies that command. It writes the snapshot to
-an unlinked file, so the client can read at any pace, and a crash leaves nothing behind. Requests for bulk data are passed on to
-the node's data process.
+The node that a client asks to begin a backup starts a snapshot at the moment it applies that log command. It writes the snapshot
+to an unlinked file, so the client can read at any pace, and a crash leaves nothing behind. Requests for partition and block data
+are passed on to the node's child process, which stores them.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ class _StateCopy:
 
 
 class BackupsNodeService(NodeService, BaseLogListener):
-    """Runs the backups state machine on a node, ends expired leases, and serves the clients that take backups."""
+    """The service on each node that lets clients begin, read and end backups.
+
+    On the leader it also ends the backups whose clients have stopped renewing them, because a running backup pauses all deletion.
+    """
 
     machine: BackupsStateMachine
 
@@ -75,7 +78,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self._copies: dict[str, _StateCopy] = {}
 
     def attach(self, replica: Replica) -> None:
-        """Subscribe to the replicated log, and start the leader's task that ends expired leases."""
+        """Subscribe to the replicated log, and start the leader's task that ends backups whose clients stop renewing them."""
         self._replica = replica
         self._proposer = Proposer(replica, BACKUPS)
         replica.subscribe(BACKUPS, self)
@@ -83,11 +86,14 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self._controller = Controller(self._context.env, replica, BACKUPS, (self.machine.backups,), plan)
 
     async def stop(self) -> None:
-        """Stop ending expired leases."""
+        """Stop the background task that ends the backups whose clients have stopped renewing them."""
         self._controller.stop()
 
     async def propose(self, command: Command) -> int:
-        """Apply a command of the backups state machine. Returns and raises like `Proposer.propose`."""
+        """Replicate a log command that begins, renews or ends a backup, and return its result once this node has applied it.
+
+        Raises the same errors as `Proposer.propose`.
+        """
         if self._replica.level < BACKUPS_LEVEL:
             raise level_not_active_error("a backup", BACKUPS_LEVEL, self._replica.level)
         return await self._proposer.propose(command)
@@ -95,9 +101,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
     async def begin(self, location: str) -> Begun:
-        """Take a lease for a backup to `location`, and save the replicated state as it is at that log entry.
+        """Begin a backup to `location`: pause deletions in the cluster, and save a snapshot of its metadata on this node.
 
-        Raises NotReadyError if the client should try again, for example because the node has started a snapshot of its own.
+        Return the backup's name and the nodes to read from. Raises NotReadyError if the client should try again, for example
+        because the node has started a snapshot of its own.
         """
         if self._starting is not None:
             raise NotReadyError("this node is beginning another backup")
@@ -133,7 +140,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self.restored()
 
     def restored(self) -> None:
-        """Free the snapshots that this node has saved for backups that are not running any more."""
+        """Free this node's saved snapshots of backups that have ended. The log calls this after it has loaded a snapshot."""
         for name in [name for name in self._copies if name not in self.machine.running()]:
             self._close(self._copies.pop(name))
 
@@ -141,9 +148,9 @@ class BackupsNodeService(NodeService, BaseLogListener):
         self._context.env.spawner.spawn(copy.close(), "close-backup-state")
 
     def _walks(self) -> tuple[int, ...]:
-        """Return how often the replicated state was restored or a snapshot was started.
+        """Return counters of how often this node has loaded a snapshot of its replicated state, or begun to take one.
 
-        A change invalidates a running snapshot.
+        Either event invalidates a snapshot that is being saved for a backup, which the caller detects by comparing the counters.
         """
         registry = self._replica.registry
         return registry.restores, *registry.walks.values()
@@ -169,7 +176,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         )
 
     async def _save(self, copy: _StateCopy) -> Begun:
-        """Write the snapshot of a backup that has just begun to a file, and return the backup's description."""
+        """Write the metadata snapshot of a backup that has just begun to a file, and return the response for its client."""
         if copy.chunks is None or copy.begun is None:
             raise NotReadyError("this node was taking a snapshot when the backup began")
         if copy.begun.offline:  # the client gives this backup up
@@ -202,7 +209,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
             end += CHUNK_LENGTH.size + len(chunk)
 
     async def read_state(self, name: str, number: int) -> bytes:
-        """Return one piece of the replicated state of a backup. Raises CommandRejectedError if this node does not have it."""
+        """Return part `number` of the snapshot of the cluster's metadata that this node saved for the running backup `name`.
+
+        Raises CommandRejectedError if this node does not have it.
+        """
         copy = self._copies.get(name)
         if copy is not None and 0 <= number < len(copy.pieces):
             async with copy.reading:
@@ -214,7 +224,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
     # --- partitions and blocks --------------------------------------------------------------------------------------------------
 
     async def read_data(self, request: AnyDataRequest) -> bytes:
-        """Pass a request to this node's data process, and return its response. Raises NotReadyError if it has none."""
+        """Forward a backup client's request for partition or block data to this node's child process, and return its response.
+
+        Raises NotReadyError if that process is down, does not respond, or cannot serve the request.
+        """
         exchange = _Exchange(self._context.env.loop.create_future())
         transport = None
         try:
@@ -234,7 +247,10 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
 
 class _Exchange(asyncio.BufferedProtocol):
-    """A connection to the data process for one request. `response` receives the type and the body of the answering frame."""
+    """An asyncio protocol with which a node's main process receives one response with backup data from its child process.
+
+    The future `response` gets the type and the body of that message.
+    """
 
     def __init__(self, response: asyncio.Future[tuple[FrameType, bytes]]) -> None:
         self.response = response

@@ -1,4 +1,4 @@
-"""A backup client's connection to the cluster: it begins a backup, keeps its lease, and reads from any node that can serve."""
+"""The client side of a backup: it begins the backup, renews it so that nodes delete nothing, and reads its data."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ class SourceError(Exception):
 
 
 class BackupSession:
-    """One backup, from `begin` to `end`. `begun` describes it, and `cuts` has the range of every partition.
+    """A client that takes one backup through the cluster's admin API, from `begin` to `end`.
 
-    `sleep` waits for the given seconds before a retry.
+    `begun` has the backup's name and nodes, and `cuts` has the offset range to copy of every partition. `sleep` waits for the
+    given seconds before a retry.
     """
 
     begun: Begun
@@ -45,9 +46,10 @@ class BackupSession:
         self._renewed_s = 0.0
 
     def connect(self) -> None:
-        """Find out which nodes the given addresses belong to. They may be the only ones that work from outside the cluster.
+        """Ask each configured admin API address for its node's id, so that the backup reads from that node at that address.
 
-        Raises ConnectError if no node responds, and AdminError if the user may not take backups.
+        The addresses that nodes advertise may not work from outside the cluster. Raises ConnectError if no node responds, and
+        AdminError if the user may not take backups.
         """
         errors = []
         for address in self._api.consoles:
@@ -60,9 +62,9 @@ class BackupSession:
         self._api = self._api.at(list(self._given.values()))
 
     def begin(self, location: str) -> None:
-        """Begin a backup and collect the ranges of its partitions, starting over while any has no leader.
+        """Begin a backup to `location`, and ask each partition's leader which offsets to copy.
 
-        Raises BackupError if that lasts, and then holds no lease.
+        While a partition has no leader, this starts over. Raises BackupError after the last attempt.
         """
         for delay_s in (*RETRY_DELAYS_S, None):
             try:
@@ -97,14 +99,20 @@ class BackupSession:
         return msgspec.msgpack.decode(data, type=list[PartitionCut])
 
     def renew_if_due(self) -> None:
-        """Extend the lease if RENEW_EVERY_S have passed. Raises AdminError if the lease has ended."""
+        """Renew the running backup, so that nodes continue to delete nothing, if RENEW_EVERY_S have passed since last time.
+
+        Raises AdminError if the backup has already expired.
+        """
         if time.monotonic() - self._renewed_s > RENEW_EVERY_S:
             self._renewed_s = time.monotonic()
             with suppress(ConnectError, OutcomeUnknown):  # the lease outlasts an election, and `confirm` has the last word
                 self._api.call("backup/renew", name=self.begun.name)
 
     def confirm(self) -> None:
-        """Raise BackupError or AdminError unless the lease has lasted until now, so that all that was read belongs together."""
+        """Check that the backup has not expired, which proves that no node deleted data while it was being copied.
+
+        Raises AdminError if it has expired, and BackupError if the cluster cannot be reached.
+        """
         for delay_s in (*RETRY_DELAYS_S, None):
             try:
                 self._api.call("backup/renew", name=self.begun.name)
@@ -115,7 +123,7 @@ class BackupSession:
                 self._sleep(delay_s)
 
     def end(self, *, is_complete: bool, is_empty: bool = False) -> None:
-        """End the lease. If the cluster cannot be reached, the lease expires by itself."""
+        """End the backup, so that nodes resume deleting and compacting. If the cluster is unreachable, it expires by itself."""
         with suppress(ConnectError, OutcomeUnknown, AdminError):
             self._api.call("backup/end", name=self.begun.name, is_complete=is_complete, is_empty=is_empty)
 
@@ -127,12 +135,12 @@ class BackupSession:
         return list(self._nodes)
 
     def read_state(self, number: int) -> bytes:
-        """Return one piece of the replicated state. Raises BackupError."""
+        """Return part `number` of the snapshot of the cluster's metadata that was saved for this backup. Raises BackupError."""
         read = lambda node: self._call(node, "backup/state", name=self.begun.name, number=number)
         return self.from_any([self.begun.node], read, "the replicated state", "run the backup again")
 
     def read(self, node: int, request: AnyDataRequest) -> bytes:
-        """Return the response of a node's data process to a request. Raises SourceError."""
+        """Send `node` a request for partition or block data, and return the response. Raises SourceError if that node fails."""
         return self._call(node, "backup/data", request=request)
 
     def _call(self, node: int, route: str, **arguments: object) -> bytes:

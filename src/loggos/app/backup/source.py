@@ -59,7 +59,7 @@ class BackupSource(BaseLogListener):
         self.restored()
 
     def addresses(self) -> tuple[Address, ...]:
-        """Return the address at which backup clients reach this node, or nothing if its admin API is off."""
+        """Return a tuple with this node's admin API address, from which backups are read, or () if that API is off."""
         config = self._config
         is_usable = config.ports.console and (config.security.is_enabled or config.security.anonymous_admin)
         return (Address(CONSOLE, config.address_of(config.ports.console)),) if is_usable else ()
@@ -72,7 +72,9 @@ class BackupSource(BaseLogListener):
         self.restored()
 
     def restored(self) -> None:
-        """Forget the backups that have ended, and keep the local socket that serves backup data open only while one is running.
+        """Forget the backups that have ended, and listen for requests for backup data only while a backup is running.
+
+        The log calls this after it has loaded a snapshot.
         """
         self._cuts = {name: self._cuts.get(name, []) for name in self._machine.running()}
         if self._cuts and self._server is None and not self._is_opening:

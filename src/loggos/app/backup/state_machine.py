@@ -24,9 +24,9 @@ LOCATION_CHARS_MAX: Final = 1_024
 
 
 class BackupRow(Record, frozen=True):
-    """A backup that has begun. One that is not complete may still have left data at `location`, a URL without credentials.
+    """A row in the cluster's table of backups. An incomplete backup may still have left data at the URL `location`.
 
-    `expires_ms` is the time on the cluster's clock at which its lease ends, or 0 once the lease has ended.
+    `expires_ms` is the cluster time at which the backup is ended unless its client renews it, or 0 once it has ended.
     """
 
     name: str
@@ -37,20 +37,29 @@ class BackupRow(Record, frozen=True):
 
 
 class BeginBackup(Command, frozen=True, tag=1):
-    """Takes a lease for a backup. The backup holds the cluster as it is when this command is applied."""
+    """Log command that begins a backup, which will show the cluster as of this command.
+
+    Nodes delete and compact nothing until the backup ends or expires.
+    """
 
     name: str
     location: str
 
 
 class RenewBackup(Command, frozen=True, tag=2):
-    """Extends the lease of a running backup. It is rejected if the lease has ended."""
+    """Log command that postpones the expiry of a running backup, so that nodes continue to delete and compact nothing.
+
+    It is rejected if the backup has already ended.
+    """
 
     name: str
 
 
 class EndBackup(Command, frozen=True, tag=3):
-    """Ends the lease of a backup. With `is_empty`, the backup has stored nothing, and is removed from the history too."""
+    """Log command that ends a backup, so that nodes resume deleting and compacting.
+
+    With `is_empty`, the backup has stored nothing, and is also removed from the cluster's list of backups.
+    """
 
     name: str
     is_complete: bool
@@ -58,13 +67,13 @@ class EndBackup(Command, frozen=True, tag=3):
 
 
 class ExpireBackup(Command, frozen=True, tag=4):
-    """Ends the lease of a backup if its client has not renewed it in time."""
+    """Log command that ends a backup whose client has missed the deadline for renewing it, so that nodes resume deleting."""
 
     name: str
 
 
 class BackupsStateMachine(TableStateMachine):
-    """The most recent backups by name, the oldest first."""
+    """The replicated state machine that lists the cluster's recent backups. While one is running, nodes delete no data."""
 
     ID = BACKUPS
     LEVEL = 4  # so that a data process can follow it at that level; nothing is proposed before BACKUPS_LEVEL
@@ -78,15 +87,18 @@ class BackupsStateMachine(TableStateMachine):
         )
 
     def is_running(self) -> bool:
-        """Return whether any backup holds a lease, so that no data may be deleted."""
+        """Return whether any backup is in progress. Nodes must not delete or compact data while one is."""
         return self._by_running.count(True) > 0
 
     def running(self) -> list[str]:
-        """Return the names of the backups that hold a lease."""
+        """Return the names of the backups that have begun, and have neither ended nor expired."""
         return self._by_running.of(True)
 
     def overdue(self, cluster_ms: int) -> tuple[list[Command], int | None]:
-        """Return the commands that end the expired leases, and the time on the cluster's clock at which the next one expires."""
+        """Return log commands that end the running backups whose deadline for renewal has passed at the time `cluster_ms`.
+
+        Also return the earliest deadline of the other running backups, or None if there are none.
+        """
         rows = [self.backups[name] for name in self.running()]
         commands: list[Command] = [ExpireBackup(row.name) for row in rows if row.expires_ms <= cluster_ms]
         return commands, min([row.expires_ms for row in rows if row.expires_ms > cluster_ms], default=None)
@@ -103,7 +115,10 @@ class BackupsStateMachine(TableStateMachine):
         return int(index)
 
     def _drop_oldest(self) -> None:
-        """Remove the oldest ended backup from the history, preferring one whose location another backup also names."""
+        """Remove the oldest ended backup from the cluster's bounded list of backups.
+
+        It prefers one that shares its location with another backup, so that every location that may hold data stays listed.
+        """
         counts = Counter(row.location for row in self.backups)
         ended = [row for row in self.backups if not row.expires_ms]
         self.backups.drop(next((row for row in ended if counts[row.location] > 1), ended[0]).name)

@@ -55,7 +55,7 @@ class Verifier:
 
 
 class Pruned(NamedTuple):
-    """The names of the backups that a prune has kept and removed, and the bytes of the objects that it has deleted."""
+    """The result of deleting old backups: the names of those that were kept and removed, and the number of bytes freed."""
 
     kept: list[str]
     removed: list[str]
@@ -63,9 +63,9 @@ class Pruned(NamedTuple):
 
 
 def prune(repository: Repository, keep: int, *, is_dry_run: bool = False) -> Pruned:
-    """Delete all backups except the newest `keep`, and every object that those do not need.
+    """Delete all backups except the newest `keep`, and all stored data that those do not need. Return what was removed.
 
-    Raises BackupError, before anything is deleted, while a backup is running or if a backup to keep lacks an object.
+    Raises BackupError, before anything is deleted, while a backup is running or if a backup to keep lacks some of its data.
     """
     if keep < 1:
         raise ConfigError(f"--keep {keep}: keep at least one backup")

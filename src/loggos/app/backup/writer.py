@@ -38,7 +38,7 @@ Row = TypeVar("Row", bound=Record)
 
 
 class BackupResult(NamedTuple):
-    """A complete backup, the bytes that were read from the cluster for it, and those that were added to the repository."""
+    """The result of a completed backup: its manifest, the bytes read from the cluster, and the bytes added to the repository."""
 
     manifest: Manifest
     read_bytes: int
@@ -69,7 +69,11 @@ def take_backup(
 
 
 def _publish(manifest: Manifest, repository: Repository, lock: RepositoryLock) -> None:
-    """Write the manifest, and take it back if this process was stalled for so long that a prune may have deleted objects."""
+    """Complete a backup by writing its manifest to the repository.
+
+    If `lock` has expired meanwhile, a concurrent prune may have deleted the backup's data. The manifest is then removed again,
+    and BackupError is raised.
+    """
     lock.refresh()
     repository.write_manifest(manifest)
     try:
@@ -80,7 +84,7 @@ def _publish(manifest: Manifest, repository: Repository, lock: RepositoryLock) -
 
 
 class _BackupWriter:
-    """Copies the data of one backup."""
+    """A helper that copies one backup's metadata snapshot, partitions and blocks from the cluster into a backup repository."""
 
     def __init__(
         self, session: BackupSession, repository: Repository, lock: RepositoryLock, progress: Progress, is_full: bool
@@ -167,7 +171,11 @@ class _BackupWriter:
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
     def _copy_state(self) -> tuple[list[Piece], list[Block], set[str]]:
-        """Store the replicated state. Return its pieces, the blocks that files use, and the names of the cluster's backups."""
+        """Copy the snapshot of the cluster's metadata into the backup repository.
+
+        Return references to its stored pieces, and two things read from it: the blocks that files use, which must be copied too,
+        and the names of the cluster's backups, whose data may be reused.
+        """
         files = FilesStateMachine()
         backups = BackupsStateMachine()
         pieces = []
@@ -205,7 +213,11 @@ class _BackupWriter:
         return self._session.from_any(cut.replicas, copy_from, f"partition {cut.name}-{cut.number}", advice)
 
     def _reusable(self, cut: PartitionCut, base: PartitionEntry) -> list[BatchPiece]:
-        """Return the consecutive pieces of an earlier backup that the partition's log still has in full."""
+        """Return the stored pieces of a partition that this backup can take from an earlier one instead of copying them.
+
+        `base` is the partition's entry in the earlier backup, and `cut` is the offset range to back up. The result ends before
+        the first piece that exceeds that range, is missing, or has a different leader epoch than the partition's log.
+        """
         if base.start > cut.start:
             return []
         is_valid = lambda piece: piece.end <= cut.end and cut.epoch_at(piece.end - 1) == piece.epoch and self._is_stored(piece)
@@ -214,10 +226,11 @@ class _BackupWriter:
     def _read_batches(
         self, node: int, cut: PartitionCut, offset: int, until: int, versions: dict[int, int]
     ) -> Iterator[BatchPiece]:
-        """Copy a partition's batches from `offset` up to `until` from `node` into the repository, and yield the stored pieces.
+        """Copy a partition's batches from `offset` up to `until` from `node` into the backup, and yield references to them.
 
-        `cut` is the partition's whole range in the backup. `versions` has the expected compaction state of each node's log. If
-        this node's differs, `versions` is updated and SourceError is raised.
+        `cut` is the partition's whole offset range in the backup. `versions` identifies, by node, how far its replica was
+        compacted. If that has changed on `node`, its batches may not match those read before, so `versions` is updated and
+        SourceError is raised.
         """
         while offset < until:
             request = ReadBatches(self._session.begun.name, cut.topic, cut.number, cut.start, cut.end, offset, until)
@@ -279,7 +292,7 @@ def check_batches(data: bytes, cut: PartitionCut, offset: int, *, is_compacted: 
 
 
 def _rows(chunk: bytes, machine: TableStateMachine, table: Table[Any, Row]) -> list[Row]:
-    """Return the rows of one table in a snapshot chunk, or none if the chunk belongs to another (base/state_machine.py)."""
+    """Decode and return the rows in a snapshot chunk, or an empty list if the chunk is not from `table` of `machine`."""
     if chunk[:2] != bytes((machine.ID, machine.tables.index(table))):
         return []
     try:

@@ -26,10 +26,11 @@ class Remnant(msgspec.Struct, frozen=True):
 
 
 class Erasure(msgspec.Struct, frozen=True):
-    """The result of an erasure. It is complete if nothing in `remains` is on the nodes.
+    """The result of erasing a record key or a deleted file from all nodes.
 
-    `partitions` are those whose leader held a value of the key. `deleted` are the paths that were removed from the trash, and
-    `repacked_blocks` counts the blocks that were replaced because they held deleted bytes.
+    `remains` lists what could not be erased, and `is_complete` means that none of it is on a node. `partitions` are those whose
+    leader held a value of the key. `deleted` are the paths that were removed from the trash, and `repacked_blocks` counts the
+    blocks that were replaced because they held deleted bytes.
     """
 
     is_complete: bool
@@ -94,7 +95,10 @@ class DeleteBlocks(Step, frozen=True):
 
 
 class Request(msgspec.Struct, frozen=True, tag="erase"):
-    """Asks a node to carry out a step. It is sent again and again, with the same `id`, until the step is done."""
+    """A message that asks a node to carry out one step of erasing a key or a file.
+
+    It may be lost, so it is sent repeatedly, with the same `id`, until the node reports that the step is done.
+    """
 
     id: int
     step: WriteTombstones | RemoveValues | DeleteFromTrash | ClosePacks | FindBlocks | Repack | DeleteBlocks
@@ -125,7 +129,7 @@ _DECODER: Final[msgspec.msgpack.Decoder[Request | Reply]] = msgspec.msgpack.Deco
 
 
 def decode(message: bytes) -> Request | Reply | None:
-    """Return the decoded message, or None if this release does not know it."""
+    """Decode a request or reply that nodes exchange during an erasure. Return None if this release cannot decode it."""
     try:
         return _DECODER.decode(message)
     except msgspec.MsgspecError:

@@ -54,7 +54,7 @@ PARTITIONS_NAMED_MAX: Final = 20
 
 @dataclass(slots=True)
 class _Run:
-    """An erasure of a key or a file in progress: the nodes that have answered every step so far, and what was not erased."""
+    """The progress of one erasure of a key or a file: the nodes that have answered every step so far, and what was not erased."""
 
     nodes: list[int]
     remains: list[Remnant] = field(default_factory=list)
@@ -167,7 +167,7 @@ class ErasureService(NodeService, BaseLogListener):
             return self._result(run, deleted=deleted, repacked_blocks=len(blocks))
 
     async def _ask_store(self, run: _Run, step: DeleteFromTrash | Repack) -> tuple[str, ...]:
-        """Have one live data node carry out a step of the file erasure `run`, and return the file paths that it reports."""
+        """Have one live node that stores files carry out `step` of the erasure `run`, and return the paths that it reports."""
         machine = cast(FilesStateMachine, self._replica.registry.machines.get(FILES) or FilesStateMachine())
         live = [store.node for store in machine.blocks.stores if store.is_live and store.node in run.nodes]
         if not live:

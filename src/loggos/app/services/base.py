@@ -77,7 +77,7 @@ class NodeService:
 
     @property
     def is_serving(self) -> bool:
-        """Whether the service is ready for clients, including any child process that it starts."""
+        """Whether the service accepts clients. For a service that runs in a child process, that process must be listening."""
         return True
 
     @property
@@ -99,7 +99,7 @@ class NodeService:
 
 @dataclass(frozen=True, slots=True)
 class DataServiceContext:
-    """What the stream or file service can use in the node's child process, where it handles bulk data.
+    """The objects that a node passes to the Kafka broker or the file service, which run in its child process.
 
     - `section`: its section of the configuration.
     - `machine`: the process's copy of its state machine, which `log` keeps up to date.
@@ -161,7 +161,7 @@ class DataService(NodeService, ABC):
     def local_section(cls, first_port: int) -> msgspec.Struct | None:
         """Return the service's configuration for a node of `loggos up` or loggos.testing, or None if such nodes do not run it.
 
-        The node's range of ports starts at `first_port` (app/ports.py).
+        `first_port` is the first of the consecutive ports that are assigned to that node (app/ports.py).
         """
         return None
 

@@ -73,12 +73,15 @@ class CoordinationNodeService(NodeService):
         self.port = context.config.ports.zookeeper
 
     def follow(self, roster: Roster) -> None:
-        """Report the members in `roster` to ZooKeeper clients and monitoring tools. Call this before `attach`."""
+        """Keep the member list that ZooKeeper clients and monitoring tools see equal to `roster`, the cluster's current nodes.
+
+        Call this before `attach`.
+        """
         self._roster = roster
         roster.listeners.append(self._update_mode)
 
     def _update_mode(self) -> None:
-        """Set whether this node is the cluster's only one, and whether it votes."""
+        """Update whether this node reports itself as a standalone ZooKeeper server (the only node) or an observer (no vote)."""
         if self.service is not None:
             standalone = len(self._roster.nodes) == 1
             observer = self._context.config.node not in self._roster.voters

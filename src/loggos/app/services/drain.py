@@ -27,7 +27,7 @@ from loggos.streams.topics.commands import Topics
 
 
 class PlacementService(NodeService):
-    """Starts, cancels and reports the drains of nodes. It works on any node, after the node has started.
+    """The service that starts, cancels and reports drains, which move all data off a node. It works on any started node.
 
     Its coroutines raise CommandRejectedError with a reason for the operator, and NotReadyError if there is no leader or the
     outcome is unknown. All of them are safe to repeat.
@@ -51,7 +51,7 @@ class PlacementService(NodeService):
         return sorted([drain.node for drain in self._members.drains if not drain.is_cancelled])
 
     async def drain(self, node: int, *, reduce_replication: bool = False, accept_loss: bool = False) -> None:
-        """Start moving all partitions and blocks off a node, or change the terms of its drain.
+        """Start moving all partitions and blocks off a node, or change the two options below if that has already started.
 
         `reduce_replication` allows fewer nodes to remain than a replication factor. `accept_loss` allows the node to be removed
         with data that cannot be copied.
@@ -81,7 +81,7 @@ class PlacementService(NodeService):
         await self._proposer.propose(command)
 
     async def _catch_up(self, node: int) -> None:
-        """Wait until this node has applied everything that is committed, and check that `node` is a member."""
+        """Wait until this node has applied all committed log entries. Raises CommandRejectedError if `node` is not a member."""
         index: asyncio.Future[object] = self._context.env.loop.create_future()
         if self._replica.leader:
             self._replica.read_barrier(lambda reached: resolve_future(index, reached))

@@ -15,7 +15,7 @@ from loggos.node.startup import ClusterMember
 
 
 class MembershipService(NodeService):
-    """The members of the cluster. Its methods work on any node, and are forwarded to the leader.
+    """The service that lists, adds, replaces and removes the cluster's nodes. Any node forwards such calls to the leader.
 
     A change raises CommandRejectedError with the reason if it is refused. It raises NotReadyError if no leader has answered, and
     may then be repeated.

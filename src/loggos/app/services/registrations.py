@@ -21,7 +21,7 @@ class MembersNodeService(NodeService):
         self.machine = context.members
 
     def attach(self, replica: Replica) -> None:
-        """Start the failure detector on the node's replicated log."""
+        """Start the failure detector, which fences the brokers and block stores that have exited or stopped responding."""
         self.failure_detector = FailureDetector(
             self._context.env, replica, self._context.members, self._context.config.node, self._context.is_process_down
         )

@@ -18,7 +18,10 @@ PROPAGATION_TIMEOUT_S: Final = 2.0  # a process that is slower applies the chang
 
 
 class _LevelRequest(BaseLogListener):
-    """Makes an idle cluster activate the feature level of the users state machine (node/feature_activation.py)."""
+    """A log listener that makes even an idle cluster upgrade to the feature level (protocol version) that supports users.
+
+    It reports a waiting client until that level is active, which triggers the upgrade (node/feature_activation.py).
+    """
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -48,21 +51,27 @@ class SecurityNodeService(NodeService):
         self._context.metrics.add(ACCESS_METRICS, lambda: self.access)
 
     async def change(self, command: Command) -> int:
-        """Apply a command of the users state machine on all connected nodes. Returns and raises like `Proposer.propose`."""
+        """Replicate a log command that changes users or grants, and return its result once the connected nodes have applied it.
+
+        Raises the same errors as `Proposer.propose`.
+        """
         result = await self._proposer.propose(command)
         await self.ask_connected()
         return result
 
     async def ask_connected(self) -> dict[ProcessId, ProcessReport]:
-        """Make the processes of all connected nodes catch up with the log.
+        """Make the processes of all connected nodes catch up with the replicated log.
 
-        Return the security status of those that did in time.
+        Return the security status of those that did so within PROPAGATION_TIMEOUT_S.
         """
         connected = {self._replica.node, *filter(self._replica.mesh.is_up, self._replica.mesh.links)}
         return await self.reports.ask([each for each in self.processes() if each[0] in connected], PROPAGATION_TIMEOUT_S)
 
     def processes(self) -> list[ProcessId]:
-        """Return the control process of every node, whether it is up or not, and every data process that serves."""
+        """Return (node id, kind of process) for each process that must report its security status.
+
+        These are the main process of every node, whether it is up or not, and every live child process for streams and files.
+        """
         nodes = sorted(int(node) for node in (self._replica.node, *self._replica.mesh.links))
         live = {each.node for each in self._context.members.registrations if each.state is RegistrationState.LIVE}
         return [*((node, CONTROL) for node in nodes), *((node, DATA) for node in nodes if node in live)]

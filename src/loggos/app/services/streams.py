@@ -68,7 +68,7 @@ class Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             self.advertised_at(self.port or 1)
 
     def advertised_at(self, port: int) -> str:
-        """Return the advertised "host:port", using `port` unless `advertised` has its own."""
+        """Return the "host:port" that the broker advertises to Kafka clients. `port` is used unless the setting names a port."""
         if is_host(self.advertised):
             return join_address(self.advertised, port)
         try:
@@ -86,7 +86,7 @@ class StreamsNodeService(DataService):
     MACHINE = StreamsMachine
 
     def attach(self, replica: Replica) -> None:
-        """Start the controllers that elect partition leaders, end overdue transactions, and balance leaders and replicas."""
+        """Start the background tasks that elect partition leaders, end timed-out transactions, and balance the brokers' load."""
         machine = cast(StreamsMachine, self.machine)
         env = self.context.env
         topics = machine.topics
@@ -120,7 +120,7 @@ class StreamsNodeService(DataService):
         return []
 
     async def stop(self) -> None:
-        """Stop the controllers for partition leaders and transactions."""
+        """Stop the background tasks that elect partition leaders, end timed-out transactions, and balance the brokers' load."""
         for controller in self._controllers:
             controller.stop()
 

@@ -44,7 +44,10 @@ def is_directory(status: FileStatus | None) -> bool:
 
 
 class FsShell:
-    """The connection and exit code of one `loggos fs` command. After a path fails, the command continues and exits with 1."""
+    """The context of one `loggos fs` command: its connection to the file system, and its exit code so far.
+
+    After an error on one path, the command continues with the others and exits with 1.
+    """
 
     def __init__(self, name: str, cluster: str, as_json: bool, profile: str = "") -> None:
         self.name = name
@@ -102,7 +105,10 @@ class FsShell:
         return [(name, self.api.status(name)) for name in sorted(found - {top})]
 
     def _first_choice(self, path: str) -> re.Match[str] | None:
-        """Find the first glob alternative `{a,b}` in a path, skipping braces that belong to the name of an existing directory."""
+        """Return the regex match of the first glob alternative `{a,b}` in a path, or None.
+
+        Braces in the name of an existing directory are taken literally, and skipped.
+        """
         for choice in _CHOICE.finditer(path):
             end = path.find("/", choice.end())
             if end < 0 or self.api.look(path[:end]) is None:

@@ -34,7 +34,10 @@ class _ProgressCallback(Callback):  # type: ignore[misc]
 
 
 class TransferQueue:
-    """A bounded queue of file copies. A caller that knows the total number of bytes in advance can set `total`."""
+    """A bounded queue that runs the file copies of one command and shows their progress.
+
+    A caller that knows the total number of bytes in advance can set `total`, for the progress bar.
+    """
 
     def __init__(self, shell: FsShell, pool: ThreadPoolExecutor, pending_max: int, show: ShowProgress) -> None:
         self._shell = shell
@@ -45,7 +48,7 @@ class TransferQueue:
         self.total = self._added = self._done = 0
 
     def add(self, source: str, target: str, size: int, copy: CopyFile) -> None:
-        """Run `copy`, which copies one file of `size` bytes: in a thread if the file is small, and otherwise at once.
+        """Run `copy`, which copies one file of `size` bytes: in a pool thread up to PIECE_BYTES, and otherwise in this thread.
 
         An OSError is printed as an error of `source`. Copies with the same target run in the order of the calls.
         """

@@ -10,7 +10,7 @@ from loggos.console.api.calls import Arguments, Call, Right, Route
 
 
 class Location(Arguments, frozen=True):
-    """Where a backup is stored, as a URL without credentials."""
+    """The arguments of the admin API call that begins a backup: where it will be stored, as a URL without credentials."""
 
     location: str
 
@@ -22,7 +22,7 @@ class Name(Arguments, frozen=True):
 
 
 class Ending(Arguments, frozen=True):
-    """Names a running backup, and says whether it is complete, or has stored nothing at all."""
+    """The arguments of the admin API call that ends a backup: its name, whether it is complete, and whether it stored nothing."""
 
     name: str
     is_complete: bool
@@ -48,25 +48,25 @@ async def identify(call: Call, arguments: Arguments) -> int:
 
 
 async def begin(call: Call, arguments: Location) -> Begun:
-    """Begin a backup, and return its description. This node keeps the backup's copy of the replicated state."""
+    """Begin a backup, and return its name and the nodes to read from. This node saves a snapshot of the metadata for it."""
     begun = await call.node.backups.begin(arguments.location)
     call.audit("begin backup", name=begun.name, location=arguments.location)
     return begun
 
 
 async def renew(call: Call, arguments: Name) -> None:
-    """Extend the lease of a backup. It fails if the lease has ended."""
+    """Postpone the expiry of a running backup, so that nodes continue to delete nothing. This fails if the backup has ended."""
     await call.node.backups.propose(RenewBackup(arguments.name))
 
 
 async def end(call: Call, arguments: Ending) -> None:
-    """End the lease of a backup, so that the nodes delete and compact data again."""
+    """End a running backup, so that the nodes resume deleting and compacting data."""
     await call.node.backups.propose(EndBackup(arguments.name, arguments.is_complete, arguments.is_empty))
     call.audit("end backup", name=arguments.name, is_complete=arguments.is_complete)
 
 
 async def read_state(call: Call, arguments: StatePiece) -> bytes:
-    """Return one piece of the replicated state of a backup that this node has begun."""
+    """Return one part of the snapshot of the cluster's metadata that this node saved when it began the named backup."""
     return await call.node.backups.read_state(arguments.name, arguments.number)
 
 

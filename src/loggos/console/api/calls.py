@@ -19,7 +19,7 @@ from loggos.security.grants import Principal
 
 
 class Right(Enum):
-    """Who may call a route or read a page, once security is enforced."""
+    """An enum of the access levels that an admin API call or a console page can require, once authentication is enforced."""
 
     ANYONE = "anyone"
     USER = "any user"
@@ -28,7 +28,7 @@ class Right(Enum):
 
 
 class ApiError(ClientError):
-    """A call cannot be carried out. `status` is the HTTP status of the response."""
+    """Raised if an admin API call cannot be carried out. `status` is the HTTP status of the error response."""
 
     def __init__(self, message: str, status: int = 400) -> None:
         super().__init__(message)

@@ -9,7 +9,7 @@ from loggos.console.api.calls import Arguments, Call, Right, Route
 
 
 class TopicKey(Arguments, frozen=True):
-    """Names a key in a topic. In JSON, the key is Base64."""
+    """The arguments of the admin API call that erases a record key from a Kafka topic. In JSON, the key is Base64."""
 
     topic: str
     key: bytes
@@ -19,7 +19,7 @@ class TopicKey(Arguments, frozen=True):
 
 
 class FilePath(Arguments, frozen=True):
-    """The path that a deleted file had, or its path in the trash."""
+    """The arguments of the admin API calls that erase a deleted file: the path that it had, or its path in the trash."""
 
     path: str
 

@@ -1,4 +1,4 @@
-"""The routes through which a machine joins the cluster. Its right is a join token, since it has no user (cli/join.py)."""
+"""The admin API calls with which a machine joins the cluster (cli/join.py). It has no user, and presents a join token."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ Word = Annotated[str, msgspec.Meta(min_length=1, max_length=300)]
 
 
 class JoinRequest(Arguments, frozen=True):
-    """A join token's secret, the machine's claim on it (security/join_tokens.py), and the machine's peer address."""
+    """The arguments of the admin API calls with which a machine joins the cluster.
+
+    `secret` is from its one-time join token. `claim` identifies the machine, so that only it can repeat the call with that token
+    (security/join_tokens.py). `address` is where other nodes will reach it.
+    """
 
     secret: Word
     claim: Word
@@ -40,7 +44,10 @@ class JoinRequest(Arguments, frozen=True):
 
 
 class Admission(msgspec.Struct, frozen=True):
-    """What a machine needs to run as a member. `sections` has the configuration sections that all nodes share."""
+    """The response to a machine that has joined the cluster: the member list, CAs and settings that it needs to start its node.
+
+    `sections` has the configuration sections that all nodes share.
+    """
 
     cluster: str
     record: MemberRecord
@@ -62,7 +69,10 @@ async def list_authorities(call: Call, arguments: Arguments) -> list[bytes]:
 
 
 async def _valid_token(call: Call, request: JoinRequest) -> IssuedToken:
-    """Return the token that the request presents. Raises ApiError with the cause, after a delay that slows guessing."""
+    """Return the cluster's record of the join token in `request`, if that token may be used.
+
+    Otherwise raises ApiError with the cause, for a bad token only after a delay that slows guessing.
+    """
     node = call.node
     signer = secrets_of(node).authorities()[0].fingerprint
     if not node.is_serving:
@@ -85,7 +95,11 @@ async def _valid_token(call: Call, request: JoinRequest) -> IssuedToken:
 
 
 def _checked_address(node: Node, address: str) -> tuple[str, int]:
-    """Return the host and port of a joining machine. Raises an error if not all members could reach each other with it."""
+    """Parse the "host:port" of a machine that wants to join the cluster, and return both parts.
+
+    Raises ApiError if the nodes could not reach each other: the host is a wildcard, or only one of it and this node's is
+    loopback.
+    """
     host, port = parse_address(address)
     if getattr(parse_ip(host), "is_unspecified", False):
         raise ApiError(f"no machine can be reached at {host}: correct --advertise", 409)
@@ -97,7 +111,10 @@ def _checked_address(node: Node, address: str) -> tuple[str, int]:
 
 
 async def probe(call: Call, request: JoinRequest) -> dict[str, str]:
-    """Send a random word to the machine's peer port, and return it, so that the machine can tell that it was reached."""
+    """Test that the cluster can reach a joining machine: connect to its node-to-node port, and send a random word.
+
+    The word is also returned, so that the machine can check that the connection reached it and not another host.
+    """
     await _valid_token(call, request)
     host, port = _checked_address(call.node, request.address)
     word = call.node.env.entropy.token(_PROBE_BYTES).hex()
@@ -114,7 +131,10 @@ async def probe(call: Call, request: JoinRequest) -> dict[str, str]:
 
 
 async def join(call: Call, request: JoinRequest) -> Admission:
-    """Use the token up, and make the machine a learner or the successor of a member. The same machine may repeat the call."""
+    """Spend a machine's one-time join token to add it as a non-voting node, or as the replacement of a node that is down.
+
+    Return the member list, CAs and settings that it needs to start. The same machine may repeat the call.
+    """
     node = call.node
     token = await _valid_token(call, request)
     _checked_address(node, request.address)
@@ -124,7 +144,11 @@ async def join(call: Call, request: JoinRequest) -> Admission:
 
 
 async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberRecord:
-    """Claim a valid token, and change the members. Raises ApiError first if the cluster does not fit the token's terms."""
+    """Mark a join token as used by the requesting machine, add that machine to the cluster, and return its member list.
+
+    If the token is for replacing a node, the machine takes that node's place. Raises ApiError first if that node cannot be
+    replaced, or if the token has already added a node at another address.
+    """
     members = node.membership.members()
     if token.replaces:
         current = next((member for member in members if member.node == token.replaces), None)
@@ -145,7 +169,10 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
 
 
 async def prepare_replacement(node: Node, member: MemberStatus, *, accepts_loss: bool) -> None:
-    """Raise ApiError unless a member is down and can be given up. End its drain, which its successor would inherit."""
+    """Check that a joining machine may replace `member`, and cancel any drain of `member`, which the machine would inherit.
+
+    Raises ApiError if `member` is running, or if it has the last copy of any data and `accepts_loss` is not set.
+    """
     if member.is_connected:
         hint = f"join the other machine with `loggos members token`, then run `loggos members remove {member.node}`"
         raise ApiError(f"node {member.node} is running, and only a node that is down can be replaced: {hint}", 409)

@@ -39,7 +39,7 @@ class MemberView(msgspec.Struct, frozen=True):
 
 
 class MemberId(Arguments, frozen=True):
-    """Names a node by its id, and by the log slot in which it joined."""
+    """The arguments of an admin API call that names a node: its id and, since ids are reused, the log slot in which it joined."""
 
     node: int
     joined: int
@@ -53,7 +53,10 @@ class Drain(MemberId, frozen=True):
 
 
 class TokenRequest(Arguments, frozen=True):
-    """Asks for a join token. With `replaces`, its machine takes that node's place."""
+    """The arguments of the admin API call that issues a one-time token with which a machine joins the cluster.
+
+    With `replaces`, the machine will take that node's place.
+    """
 
     lifetime_ms: int = LIFETIME_MS
     replaces: MemberId | None = None
@@ -88,7 +91,7 @@ async def list_members(call: Call, arguments: Arguments) -> list[MemberView]:
 
 
 async def list_addresses(call: Call, arguments: Arguments) -> list[dict[str, str]]:
-    """Return each node's host, and its ZooKeeper and console addresses if they are known, for a profile."""
+    """Return each node's host, and its ZooKeeper and console addresses if known, so that a client can update its settings."""
     members = await list_members(call, arguments)
     return [{"host": parse_address(each.address)[0], "zookeeper": each.zookeeper, "console": each.console} for each in members]
 
@@ -120,7 +123,7 @@ async def drain(call: Call, arguments: Drain) -> None:
 
 
 async def cancel_drain(call: Call, arguments: MemberId) -> None:
-    """Let a draining node keep its data, and take its share again."""
+    """Stop moving data off a node. The node keeps what it has, and is assigned partitions and blocks again."""
     await _require(call, arguments)
     await call.node.placement.cancel_drain(arguments.node)
     call.audit("cancel drain", node=arguments.node)

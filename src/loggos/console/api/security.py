@@ -46,7 +46,10 @@ def _require_all(call: Call, reports: dict[ProcessId, ProcessReport]) -> None:
 
 
 async def show_status(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
-    """Return each node's mode, or "down", with the fingerprints of its CAs and its plain or anonymous clients."""
+    """Return, for each node, its security mode, the fingerprints of its trusted CAs, and its clients without TLS or a user.
+
+    The mode is "off", "mixed" (TLS is optional), "enforced", or "down" if the node did not answer.
+    """
     reports = await _reports(call, wants_clients=True)
     nodes = []
     for node in (node for node, process in call.node.security.processes() if process == CONTROL):
@@ -113,7 +116,10 @@ async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
 
 
 async def _authorities_to_rotate(call: Call) -> tuple[Authority, ...]:
-    """Return this node's CAs, once it is certain that all nodes are up, and that no key would cross a plain connection."""
+    """Return this node's CAs, after checking that they can be rotated.
+
+    Raises ApiError unless all nodes are up and enforce TLS, because a rotation sends a CA's private key to every node.
+    """
     tls = _tls(call)
     reports = await _reports(call)
     _require_all(call, reports)

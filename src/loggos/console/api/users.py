@@ -19,7 +19,7 @@ class Name(Arguments, frozen=True):
 
 
 class NameAndRoles(Arguments, frozen=True):
-    """Names a user and all of its roles."""
+    """The arguments of an admin API call that names a user and all of its roles."""
 
     name: str
     roles: tuple[str, ...] = ()
@@ -36,14 +36,17 @@ class Rotation(Arguments, frozen=True):
 
 
 class GrantChange(Arguments, frozen=True):
-    """The grants to add and to remove."""
+    """The arguments of the admin API call that adds and removes grants (access rules)."""
 
     add: tuple[Grant, ...] = ()
     remove: tuple[Grant, ...] = ()
 
 
 async def change_and_audit(call: Call, command: Command, action: str, **details: object) -> int:
-    """Apply a command of the users state machine, and log it. Only a secured node may do so, over TLS."""
+    """Replicate a command that changes users or grants, write an audit log line for `action`, and return the command's result.
+
+    Raises ApiError if this node is not secured.
+    """
     if not call.node.access.is_enabled:
         raise ApiError("this node is not secured: add a [security] section to its configuration", 409)
     try:
