@@ -22,7 +22,7 @@ A driver runs one engine per log through the interface below. Any other engine m
                                          propose other members, with at most one voter more or less (reconfiguration.py)
     next_slot() -> Slot                  the slot that this leader's next proposal takes
     is_caught_up(node) -> bool           whether a member answers this leader and holds nearly the whole log
-    can_rely_on(voters) -> bool          whether a majority of these nodes could vote at once
+    can_rely_on(voters) -> bool          whether a majority of these nodes are responsive, are caught up and lost no data
     ready() -> Ready | None              return the work that the driver must do next
     has_ready() -> bool                  whether `ready` may return work
     idle_ms() -> int                     how long the engine needs no tick

@@ -51,7 +51,7 @@ class Acceptor(Core):
         self.sent_promise = self.waiting_promise = message.ballot
 
     def wait_for_candidate(self, candidate: NodeId) -> None:
-        """Postpone this node's own campaign, because it has promised the candidate's ballot."""
+        """Restart this node's election timer, so as not to compete with `candidate`, whose Paxos ballot it has promised."""
         self.favor_candidate(candidate)
         self.election_due_ms = self.now + self.election_timeout_ms
 

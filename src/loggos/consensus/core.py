@@ -227,7 +227,7 @@ class Core:
             self.messages.append(Outgoing(node, message))
 
     def set_backpressure(self, on: bool) -> None:
-        """Set whether too many writes are waiting for the disk. While that holds, this node stores and proposes no entries."""
+        """Set whether too many writes are waiting for the disk. If so, this node stores and proposes no log entries."""
         self.has_backpressure = on
 
     def prefer_others(self, on: bool) -> None:
@@ -235,10 +235,10 @@ class Core:
         self.prefers_others = on
 
     def set_has_waiters(self, on: bool) -> None:
-        """Set whether clients on this node are waiting for commits, in which case the leader announces each commit at once.
+        """Set whether clients on this node are waiting for commits, so that the leader reports each commit here immediately.
 
-        Heartbeat replies carry this flag, and the queued ones are updated too. They are sent after any forwarded proposals, so
-        they must not report that no client is waiting.
+        The flag reaches the leader in heartbeat replies. Replies that are already queued get it too, because they could otherwise
+        arrive after a forwarded client write and make the leader think that no client is waiting.
         """
         if on and not self.has_waiters:
             self.messages = [Outgoing(to, with_waiters(message)) for to, message in self.messages]
@@ -272,7 +272,10 @@ class Core:
         return min(2 * self.disk_ms, self.bounds.candidate_disk_ms)
 
     def grace_ms(self) -> int:
-        """Return how long a candidate is left undisturbed to complete phase 1."""
+        """Return for how many milliseconds a voter supports no rival of a candidate, so that it can finish Paxos phase 1.
+
+        That is a fixed grace period plus the estimated time for the disk writes of that phase.
+        """
         return self.bounds.candidate_grace_ms + self.disk_allowance_ms()
 
     # --- ballots -------------------------------------------------------------------------------------------------------------

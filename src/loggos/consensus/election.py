@@ -25,7 +25,7 @@ ALL_SLOTS = Slot(1 << 62)  # `covered` of a promise that has no upper bound
 
 
 class VoterPromise:
-    """What a candidate has received of one voter's Promise, which may be split into several messages."""
+    """A candidate's record of one voter's Paxos promise: which log slots it covers so far, as it may span several messages."""
 
     __slots__ = ("covered", "incarnation", "vouches_from")
 
@@ -41,7 +41,10 @@ class VoterPromise:
 
 
 class Campaign:
-    """One attempt to become leader, from the pre-vote until every slot that earlier leaders left undecided is proposed again."""
+    """The state of one attempt by this node to become leader: its ballot, and the pre-votes and Paxos promises received.
+
+    It lasts until every log slot that earlier leaders left undecided is proposed again.
+    """
 
     __slots__ = ("ballot", "best", "first", "grants", "contact_ms", "prepared_ms", "promises")
 
@@ -68,7 +71,10 @@ class Election(Learner):
     # --- when to campaign -------------------------------------------------------------------------------------------------------
 
     def tick_election(self) -> None:
-        """When the election timer expires, start a pre-vote, or repeat the Prepare of a campaign that may still win."""
+        """If the election timeout has expired, start a leader election with a pre-vote, as in Raft.
+
+        If this node is already in Paxos phase 1 and enough voters still respond for it to win, it resends its Prepare instead.
+        """
         if not self.may_campaign() or self.now < self.election_due_ms:
             return
         campaign = self.campaign
@@ -91,7 +97,7 @@ class Election(Learner):
         return len(responsive | {self.node} | campaign.promises.keys()) >= self.quorum
 
     def is_campaigning(self) -> bool:
-        """Return whether this node is in phase 1 with a ballot that may still win."""
+        """Return whether this node is running for leader in Paxos phase 1, and enough voters still respond for it to win."""
         campaign = self.campaign
         return campaign is not None and campaign.preparing and self.may_still_win(campaign)
 
@@ -157,7 +163,11 @@ class Election(Learner):
         self.send(sender, PreVoteReply(message.ballot, granted, self.promised, self.leader, self.log.chosen))
 
     def grants_pre_vote(self, sender: NodeId, incarnation: Incarnation, message: PreVote) -> bool:
-        """Return whether to grant a pre-vote. It is denied if it would disturb a working leader or another candidate."""
+        """Return whether this node would support `sender` in a leader election, which `message` asks as in Raft's pre-vote.
+
+        It would not if the sender is not a voter, has an outdated ballot or lags far behind in the log. Nor would it if this node
+        leads, campaigns, follows another live leader, or has just supported another candidate.
+        """
         if not self.is_current_voter(sender, incarnation) or message.ballot <= self.promised:
             return False
         is_outside_window = message.chosen + self.bounds.window_slots < self.log.chosen
@@ -334,7 +344,7 @@ class Election(Learner):
             campaign.grants &= ~self.voter_bit.get(node, 0)
 
     def own_vote_changed(self) -> None:
-        """Become a follower if a membership change has given this node a vote, or a learner if it has taken the vote away."""
+        """Become a follower if a membership change has made this node a voter, or a non-voting learner if it lost its vote."""
         if self.may_vote() and self.role is Role.LEARNER:
             self.role = Role.FOLLOWER  # it keeps following the same leader
         elif not self.may_vote():

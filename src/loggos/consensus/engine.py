@@ -205,7 +205,10 @@ class Paxos(ReadBarriers):
         return self.saved.chosen < self.config_slot <= self.durable_chosen
 
     def record_pending_write(self, has_entries: bool) -> None:
-        """Remember which of this node's own promises and votes will count once the current disk write is durable."""
+        """Record which of this node's own Paxos promises and votes are in the disk write that is about to start.
+
+        They count towards a quorum only once that write is reported as durable.
+        """
         if has_entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
             lead = self.lead
             log = self.log
@@ -229,7 +232,7 @@ class Paxos(ReadBarriers):
         return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_leader_usable()
 
     def is_leader_usable(self) -> bool:
-        """Return whether this node can serve clients: the leader receives its messages, and no snapshot is being installed."""
+        """Return whether this node can serve clients: its messages reach the leader, and it is not installing a snapshot."""
         return self.is_reachable and not self.is_apply_paused
 
     def changed_status(self) -> Status | None:

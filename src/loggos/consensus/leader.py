@@ -38,7 +38,7 @@ from loggos.consensus.types import (
 
 
 class Leadership:
-    """The leader's state for one term."""
+    """The state that a node keeps while it leads: its ballot, each follower's progress, and the votes for uncommitted slots."""
 
     __slots__ = (
         "announced", "ballot", "campaign", "disk_lag", "heartbeat_due_ms", "highest_accepted", "is_open", "next", "opening_slot",
@@ -139,7 +139,7 @@ class Leader(Follower):
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def opening_entry(self, lead: Leadership) -> Entry:
-        """Return the no-op that a new leader proposes after recovering all earlier slots, and before it serves clients."""
+        """Return the no-op log entry with which a new leader opens its term. It serves clients only once that is committed."""
         return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
 
     def window_end(self) -> int:
@@ -303,7 +303,10 @@ class Leader(Follower):
             self.announce(lead)
 
     def is_in_window(self, peer: PeerProgress, slot: int) -> bool:
-        """Return whether `slot` is close enough to the commit index of the follower `peer` for it to accept an entry there."""
+        """Return whether the follower `peer` would accept a log entry in `slot`, as far as the leader knows.
+
+        To bound its memory, a follower accepts only a fixed number of slots beyond its own commit index.
+        """
         return slot <= peer.chosen + self.bounds.window_slots or not peer.incarnation
 
     def send_own_vote(self, lead: Leadership) -> None:
@@ -361,9 +364,9 @@ class Leader(Follower):
             self.send(node, reachable if self.is_recently_active(peer) else unreachable)
 
     def retransmit(self, lead: Leadership) -> None:
-        """Resend, up to a size limit, the entries not chosen yet that a responsive follower has not acknowledged in time.
+        """Resend uncommitted log entries to each live follower that has not acknowledged them within its retransmission timeout.
 
-        A follower fetches missing chosen entries by itself.
+        Each message is limited in size. Committed entries are not resent, because a follower fetches those by itself.
         """
         bounds = self.bounds
         for node, peer in lead.peers.items():

@@ -31,7 +31,7 @@ _BACKOFF_STEPS_MAX = 16  # enough to reach any backoff limit, and keeps the shif
 
 
 class FetchReply(NamedTuple):
-    """The slots and the time of the last catch-up reply to one peer, kept so that quick repeats of its request are ignored."""
+    """A record of which log slots this node last sent to a lagging peer and when, used to ignore quickly repeated requests."""
 
     first: Slot
     last: Slot
@@ -99,7 +99,10 @@ class Learner(Acceptor):
         return vote.chosen < self.membership.version
 
     def members_changed(self) -> None:
-        """After the cluster's members have changed, forget which log slots the leader has voted for among the former voters."""
+        """After a membership change, forget which log slots the leader has reported as stored on its disk.
+
+        A follower uses those reports to infer commits, and they counted only towards a quorum of the former voters.
+        """
         self.held_by_leader = NO_SLOT
 
     def own_held_durable(self, ballot: Ballot, upto: Slot) -> None:
@@ -115,7 +118,10 @@ class Learner(Acceptor):
             self.learn_upto(self.leader, self.leader_ballot, self.last_countable_slot(upto))
 
     def last_countable_slot(self, upto: Slot) -> Slot:
-        """Return the last slot up to `upto` whose voters this node knows: no unapplied membership change lies below it."""
+        """Return the highest log slot, at most `upto`, for which this node knows who the voters are and so can count a quorum.
+
+        A membership change that is not applied yet may change the voters for all slots after it.
+        """
         return self.log.next_config(self.delivered, upto)
 
     def may_learn(self, entry: Entry, ballot: Ballot) -> bool:
@@ -227,14 +233,17 @@ class Learner(Acceptor):
         return max(backoff_ms, min(3 * self.fetch_response_ms, bounds.fetch_timeout_ms))
 
     def record_fetch_reply(self) -> None:
-        """Record the response time of a peer that has supplied missing log entries, and allow the next request at once."""
+        """Record how long a peer took to supply missing log entries, and let the next such request be sent without delay.
+
+        The timeout of later requests is derived from that time.
+        """
         if self.fetch_sent_ms != _NEVER:
             self.fetch_response_ms = max(self.now - self.fetch_began_ms, self.fetch_response_ms * 3 // 4)
         self.fetch_from = NO_NODE
         self.reset_fetch()
 
     def reset_fetch(self) -> None:
-        """Stop waiting for requested entries or an offered snapshot, so that another catch-up request may be sent at once."""
+        """Stop waiting for the log entries or the snapshot that a peer was to send, so that this lagging node may ask again."""
         self.fetch_sent_ms = self.snapshot_until_ms = _NEVER
         self.fetch_repeats = 0
 
@@ -253,7 +262,7 @@ class Learner(Acceptor):
         self.fetch_if_behind(sender, message.chosen)
 
     def on_snapshot_offer(self, sender: NodeId, incarnation: Incarnation, message: SnapshotOffer) -> None:
-        """Stop requesting missing entries for a while, because a peer has announced that it is sending a snapshot."""
+        """Handle a peer's notice that it will send a snapshot: request no missing log entries until it has had time to arrive."""
         if sender == self.supplier:
             self.supplier = NO_NODE
         if message.slot > self.log.chosen:
@@ -292,7 +301,10 @@ class Learner(Acceptor):
             self.answer_fetch(sender, message.first)
 
     def should_answer_fetch(self, sender: NodeId, first: Slot) -> bool:
-        """Return whether to answer a peer's request for the entries from slot `first` on: not if they were sent a moment ago."""
+        """Return whether to send a lagging peer the log entries that it has requested, from slot `first` on.
+
+        False if they were sent to it so recently that they may still be in transit, because copies would congest a slow link.
+        """
         last = self.answers.get(sender)
         return last is None or not last.first <= first <= last.last or self.now >= last.sent_ms + last.pause_ms
 
@@ -328,7 +340,7 @@ class Learner(Acceptor):
         return slot > self.log.chosen
 
     def snapshot_arriving(self) -> None:
-        """Stop requesting missing entries for a while, because a snapshot that covers them is being received."""
+        """Postpone requests for missing log entries by a fixed time, because a snapshot that covers them is being received."""
         self.snapshot_until_ms = self.now + self.bounds.snapshot_wait_ms
 
     def pause_apply(self, on: bool) -> None:

@@ -7,7 +7,7 @@ from loggos.consensus.acceptor import NO_SLOT
 
 
 class PeerProgress:
-    """The progress of one follower, as tracked by the leader."""
+    """The leader's record of one follower: how much of the log it holds, when it last replied, and how fast it responds."""
 
     __slots__ = (
         "backoff_ms", "chosen", "contact_ms", "furthest", "has_waiters", "held", "incarnation", "leader_vote_sent", "read_round",

@@ -45,10 +45,11 @@ class Reconfiguration(Leader):
     def change_members(
         self, voters: Collection[NodeId], learners: Collection[NodeId], details: bytes = b"", batch: bytes = b""
     ) -> bool:
-        """Propose that the cluster has these members, and return whether the change was proposed.
+        """Propose a log entry that makes these nodes the cluster's voters and learners, and return whether it was proposed.
 
         At most one voter may be added or removed, an added one must be a learner that has caught up, and a majority of `voters`
-        must be able to vote at once. `details` is kept with the membership, and `batch` is applied in the slot of the change.
+        must be responsive and caught up. `details` is opaque data to store with the membership, such as addresses, and `batch`
+        holds commands to apply in the same log slot.
         """
         lead = self.lead
         if lead is None or not self.can_change_members() or not self.is_valid_change(voters):
@@ -67,18 +68,22 @@ class Reconfiguration(Leader):
         return True
 
     def close(self, lead: Leadership) -> None:
-        """Accept no proposals and start no linearizable reads until the change of members that was just proposed is complete."""
+        """Make this leader accept no proposals or linearizable reads until its proposed membership change is complete."""
         lead.is_open = False
         lead.opening_slot = NO_SLOT
 
     def is_valid_change(self, voters: Collection[NodeId]) -> bool:
-        """Return whether `voters` differ from the present ones by at most one node, and would have a working majority."""
+        """Return whether it is safe to make `voters` the cluster's voters.
+
+        They may differ from the present ones by at most one node, an added node must have caught up with the log, and a majority
+        of them must be responsive and caught up.
+        """
         changed = self.membership.voters.keys() ^ set(voters)
         added = changed - self.membership.voters.keys()
         return len(changed) <= 1 and all(self.is_caught_up(node) for node in added) and self.can_rely_on(voters)
 
     def can_rely_on(self, voters: Collection[NodeId]) -> bool:
-        """Return whether a majority of these nodes answers this leader, has caught up and has its data (safety rule 40)."""
+        """Return whether a majority of `voters` reply to this leader, are caught up, and lost no data (safety rule 40)."""
         return 2 * sum(self.is_caught_up(node) and not self.has_lost_data(node) for node in voters) > len(voters)
 
     def is_caught_up(self, node: NodeId) -> bool:
@@ -92,14 +97,20 @@ class Reconfiguration(Leader):
         return peer.chosen >= max(self.membership.version, self.log.chosen - self.bounds.window_slots // 2)
 
     def has_lost_data(self, node: NodeId) -> bool:
-        """Return whether a voter answers this leader from another data directory than the one whose votes count."""
+        """Return whether this leader has seen that the voter `node` lost its data, so that its votes do not count.
+
+        Such a voter replies with another data directory id than the one that the cluster's membership records for it.
+        """
         peer = self.lead.peers.get(node) if self.lead is not None else None
         return peer is not None and node in self.membership.voters and not self.may_count(node, peer)
 
     # --- after a change is chosen -----------------------------------------------------------------------------------------------
 
     def members_changed(self) -> None:
-        """On the leader, announce the change to the former members, and replicate to the present ones from here on."""
+        """After a membership change, make the leader report its commit to the former members and replicate to the present ones.
+
+        A leader that is not a voter any more also announces that it resigns.
+        """
         super().members_changed()
         self.admissions = {node: incarnation for node, incarnation in self.admissions.items() if node in self.membership.voters}
         lead = self.lead
@@ -112,7 +123,10 @@ class Reconfiguration(Leader):
             self.broadcast(lead.peers, Resign(lead.ballot))
 
     def config_delivered(self) -> None:
-        """After this leader's own change has taken effect, accept proposals again, or first ask the next voters for promises."""
+        """Let the leader resume after a membership change that it proposed has taken effect.
+
+        If the voters have changed, it first repeats Paxos phase 1 with them. Otherwise it accepts proposals again immediately.
+        """
         lead = self.lead
         if lead is None or lead.is_open or lead.campaign is not None or lead.opening_slot:
             super().config_delivered()  # a Rejoin, or an earlier leader's change
@@ -122,7 +136,7 @@ class Reconfiguration(Leader):
             lead.is_open = True
 
     def prepare_again(self, lead: Leadership) -> None:
-        """Repeat phase 1 at this leader's ballot, for the slots behind a change of voters."""
+        """After the voters have changed, repeat Paxos phase 1 with them at this leader's ballot, for all later log slots."""
         campaign = lead.campaign = self.campaign = Campaign(lead.ballot)
         campaign.prepared_ms = self.now
         campaign.first = lead.next

@@ -22,7 +22,7 @@ class EntryKind(IntEnum):
 
 
 class Entry(NamedTuple):
-    """A value accepted in a slot.
+    """One entry of the replicated log: a payload that was accepted in a slot at a Paxos ballot.
 
     `origin` is the ballot that first proposed it, and stays the same when a later leader proposes it again (safety rule 1).
     """
@@ -52,7 +52,7 @@ class Voter(NamedTuple):
 
 
 class Membership(NamedTuple):
-    """The voters, and the learners, which follow the log without voting. Every snapshot stores the membership."""
+    """The set of a cluster's nodes: voters, and learners, which follow the log without voting. Every snapshot stores it."""
 
     voters: dict[NodeId, Voter]
     learners: dict[NodeId, Incarnation]
@@ -250,14 +250,14 @@ Message = (
 
 
 class Outgoing(NamedTuple):
-    """A message and its destination."""
+    """A consensus message that is waiting to be sent, and the id of the node that it is for."""
 
     to: NodeId
     message: Message
 
 
 class Role(IntEnum):
-    """A node's role in consensus."""
+    """A node's role in consensus: non-voting learner, follower, candidate or leader."""
 
     LEARNER = 0  # follows without voting: a configured learner, or a voter whose Rejoin is not chosen yet
     FOLLOWER = 1

@@ -82,7 +82,7 @@ class BulkFrameReader:
         self._sink(self._types(kind), data[HEAD.size :])
 
     def _size_of(self, data: memoryview) -> int:
-        """Return the total size of the frame whose header is at the start of `data`."""
+        """Return the total size in bytes of the frame whose header starts `data`. Raises PeerError if that size is invalid."""
         size: int = HEAD.unpack_from(data)[0]
         if not HEAD.size - _LENGTH_BYTES <= size <= self.size_max:
             raise PeerError(f"a data frame has the invalid size of {size} bytes; the limit is {self.size_max}")

@@ -49,7 +49,7 @@ _DIGEST: Final = re.compile(r"super:[A-Za-z0-9+/]{27}=")
 
 
 class Ports(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The [ports] section of the configuration."""
+    """The [ports] section of a node's configuration: its TCP ports for ZooKeeper clients, for HTTP, and for other nodes."""
 
     zookeeper: int = 2181
     """The port for ZooKeeper clients. 0 picks a free port."""
@@ -60,7 +60,7 @@ class Ports(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The [coordination] section of the configuration."""
+    """The [coordination] section of a node's configuration: the settings of its ZooKeeper-compatible service."""
 
     tick_ms: int = 2_000
     """ZooKeeper's `tickTime`, at least 50. Session timeouts are limited to between 2 and 20 ticks."""
@@ -75,7 +75,7 @@ class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 
 class SecurityConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The [security] section of the configuration."""
+    """The [security] section of a node's configuration: its TLS certificates, and whether clients must authenticate."""
 
     mode: Literal["off", "mixed", "enforced"] = "off"
     """The mode "enforced" requires TLS and a user on every connection. "mixed" also admits plain and anonymous clients, until

@@ -53,7 +53,11 @@ class CheckerOwner(ReplicaContext, Protocol):
 
 
 class DigestStream:
-    """One kind of checksum that nodes compare (of the applied log, or of the whole state), with the values seen so far."""
+    """The tracking state for one kind of checksum that nodes compare to detect diverged replicas.
+
+    It holds this node's latest value and those that the nodes have reported. One kind covers the applied log, and the other the
+    whole state.
+    """
 
     def __init__(self, name: str, kind: FrameType, body: struct.Struct, digests: DigestVotes) -> None:
         self.name = name
@@ -84,9 +88,10 @@ class ConsistencyChecker:
         self._idle_since: tuple[Slot, float] = (Slot(-1), 0.0)  # the last slot seen, and since when
 
     def applied(self, slot: Slot, before_ms: int) -> None:
-        """After log slot `slot` is applied, send or start computing any checksum that is due.
+        """After log slot `slot` is applied, produce the periodic checksums that nodes compare to detect diverged replicas.
 
-        `before_ms` is the cluster's clock before that slot.
+        The running checksum of the log is sent every DIGEST_EVERY slots. A checksum of the whole state is started when the log's
+        timestamp, which was `before_ms` before this slot, passes a multiple of an interval, so that all nodes pick the same slot.
         """
         registry = self._replica.registry
         if slot % DIGEST_EVERY == 0:

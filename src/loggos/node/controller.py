@@ -91,7 +91,7 @@ class Controller(BaseLogListener):
     # --- reconciling ------------------------------------------------------------------------------------------------------------
 
     def _reconcile_in(self, ms: int) -> None:
-        """Run the service's reconciliation function on all of its metadata in `ms` milliseconds, unless it is due sooner."""
+        """Schedule this reconciliation loop to check all its service's metadata in `ms` milliseconds at the latest."""
         at_s = self._env.loop.time() + ms / 1000
         if self._timer is not None:
             if self._timer.when() <= at_s:

@@ -38,12 +38,18 @@ class DigestVotes:
         self.agreed_slot = Slot(0)
 
     def set_voters(self, voters: Iterable[NodeId]) -> None:
-        """Count the checksums of these nodes from here on. Those reported so far are dropped, because ids may be reused."""
+        """Set the nodes whose state checksums count towards a majority, after a membership change.
+
+        The checksums reported so far are dropped, because a node id may have passed to another machine.
+        """
         self._voters = sorted(voters)
         self._votes = {}
 
     def record(self, slot: Slot, node: NodeId, digest: int) -> Verdict:
-        """Record a node's state checksum for a log slot, and return whether this node agrees with a majority, as far as known."""
+        """Record a node's state checksum for a log slot, and return the verdict of comparing that slot's checksums so far.
+
+        It says whether this node agrees with a majority or differs from it, no majority is possible, or more reports are needed.
+        """
         if slot <= self.agreed_slot or (node != self._node and node not in self._voters):
             return Verdict.UNDECIDED
         votes = self._votes.setdefault(slot, {})

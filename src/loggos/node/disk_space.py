@@ -91,7 +91,7 @@ class DiskSpaceMonitor:
     # --- the cluster ------------------------------------------------------------------------------------------------------------
 
     def set_voters(self, voters: Collection[NodeId]) -> None:
-        """Consider only these nodes from here on, after the cluster's voters have changed."""
+        """Set the nodes whose free disk space is tracked, after the cluster's voters have changed."""
         self._votes = self._node in voters
         reported = {**self._has_space, self._node: not self.is_low}
         self._has_space = {node: has_space for node, has_space in reported.items() if node in voters}

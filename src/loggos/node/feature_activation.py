@@ -20,7 +20,7 @@ from loggos.node.wire import EPOCH, FrameType, frame
 
 
 class ActivatorOwner(ReplicaContext, Protocol):
-    """The parts of a node's log replica that are needed to raise the cluster's feature level."""
+    """The interface that `FeatureActivator` needs from `Replica` to raise the cluster's feature level with an empty log entry."""
 
     levels: ClusterLevels
     outbox: Outbox

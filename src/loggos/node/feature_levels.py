@@ -71,9 +71,9 @@ class ClusterLevels:
         self.update(node, NO_LEVELS)
 
     def next(self, active_level: int) -> int:
-        """Return the feature level for the next log entry: the newest that all nodes support.
+        """Return the feature level (like Kafka's metadata version) for the next log entry: the newest that all nodes support.
 
-        It stays at `active_level` while any node is disconnected or does not support that level.
+        It stays at `active_level`, the one in effect, while any node is disconnected or does not support that level.
         """
         if active_level != self._cached_for:
             self._recompute(active_level)

@@ -22,7 +22,7 @@ from loggos.node.outbox import Outbox
 
 
 class Proposer(Protocol):
-    """The methods of the consensus engine that the group commit policy uses."""
+    """The interface that the leader's batching policy needs from the consensus engine, to see how busy it is."""
 
     def can_propose(self) -> bool:
         """Return whether the consensus engine would accept another batch of commands at this moment."""
@@ -32,7 +32,10 @@ class Proposer(Protocol):
 
 
 class GroupCommit:
-    """Decides when the leader proposes its queued commands as one log entry. It calls `wake` when a wait has ended."""
+    """The leader's batching policy: it decides when to propose the queued commands as one log entry, or to wait for more.
+
+    It calls `wake` when such a wait has ended.
+    """
 
     def __init__(
         self, engine: Proposer, outbox: Outbox, clock: Clock, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]
@@ -73,7 +76,7 @@ class GroupCommit:
         self._has_waited = False
 
     def should_propose(self) -> bool:
-        """Return whether the leader should propose its queued commands at once, rather than wait for more to batch with them."""
+        """Return whether the leader should propose its queued commands immediately, rather than wait to batch more of them."""
         if not self._engine.can_propose():
             return False
         if self._outbox.queue_bytes >= EARLY_SLOT_BYTES:

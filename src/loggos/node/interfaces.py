@@ -20,7 +20,7 @@ Logger = Callable[..., None]
 
 
 class Engine(Protocol):
-    """The consensus engine as the replica uses it. loggos/consensus/__init__.py documents each method."""
+    """The interface that a node's `Replica` needs from its consensus engine. The package `loggos.consensus` documents it."""
 
     def step(self, sender: NodeId, incarnation: Incarnation, message: Any) -> None: ...
     def tick(self, now_ms: int) -> None: ...
@@ -60,7 +60,7 @@ class Engine(Protocol):
 
 
 class ReplicaContext(Protocol):
-    """The parts of a node's log replica that all its helper components, such as the snapshot sender, may use."""
+    """The interface that `Replica`, a node's copy of the replicated log, offers to helpers such as the snapshot sender."""
 
     node: NodeId
     env: Environment

@@ -16,13 +16,13 @@ from loggos.node.outbox import Outbox
 
 
 class TrackerOwner(ReplicaContext, Protocol):
-    """The parts of a node's log replica that `LeaderTracker` uses, including its queue of pending proposals."""
+    """The interface that `LeaderTracker` needs from `Replica`, including the queue of proposals to drop on a leader change."""
 
     outbox: Outbox
 
 
 class LeaderTracker:
-    """Tracks which node leads, and notifies this node's services when that changes."""
+    """The component that tracks which node is the leader, and notifies this node's services when that changes."""
 
     def __init__(self, replica: TrackerOwner) -> None:
         self._replica = replica

@@ -43,9 +43,9 @@ class LogTail:
         self.pinned = min(self._pins.values()) if self._pins else None
 
     def is_retained(self, slot: Slot) -> bool:
-        """Return whether the log entries after `slot` are so recent that they will stay in memory for a while anyway.
+        """Return whether the log entries after `slot` fill at most half of the memory limit for recent entries.
 
-        A follower that has reached `slot` then needs no older entries to be kept for it.
+        They will then not be dropped soon, so none need to be reserved for a follower that has reached `slot`.
         """
         if not self._ends or slot >= self._ends[-1][0]:
             return True

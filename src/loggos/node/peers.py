@@ -64,7 +64,10 @@ class MeshOwner(Protocol):
         """Called with each valid handshake message (`hello`) of a peer. A peer sends it again whenever its content changes."""
 
     def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
-        """Called with each message of a peer other than its handshake. Raising PeerError closes the connection."""
+        """Called with each message from a peer other than its handshake. Raising PeerError closes the connection.
+
+        `kind` is the message type, and `incarnation` is the id of the peer's data directory.
+        """
 
     def peer_lost(self, node: NodeId) -> None:
         """Called when a connection to or from the peer has broken."""
@@ -75,11 +78,11 @@ class MeshOwner(Protocol):
 
 
 class RemovedPeerError(PeerError):
-    """A peer is not a member of the cluster any more. It is notified, and stops."""
+    """The exception that rejects a connecting peer because it was removed from the cluster. That peer is notified, and stops."""
 
 
 class PeerGate(Protocol):
-    """Decides which nodes may connect, in a cluster whose members are kept in the log."""
+    """The interface that decides which nodes may connect as peers, in a cluster whose members can change at run time."""
 
     def admit(self, hello: Hello) -> None:
         """Make sure that there is a link to the sender of a handshake message, or raise PeerError to reject it."""
@@ -197,7 +200,7 @@ class PeerLink:
             self.flush()
 
     def report_removal(self, cluster_id: int) -> None:
-        """Pass on the peer's notice that this node is not a member of the cluster with this id any more."""
+        """Handle a peer's notice that this node was removed from the cluster `cluster_id`, which makes this node stop."""
         if self._mesh.gate is not None:
             self._mesh.gate.on_removed(cluster_id)
 
@@ -214,7 +217,7 @@ class PeerLink:
         """Abort the outbound connection to a peer node, which may be silently dead, so that it is opened again.
 
         The peer is reported as disconnected. Return False, and do nothing, if there is no connection or it was opened only
-        recently.
+        recently; otherwise two nodes could trigger each other's reconnects forever.
         """
         transport = self.transport
         protocol = self._protocol
@@ -302,7 +305,7 @@ class PeerLink:
 
 
 class _Inbound(asyncio.Protocol):
-    """A connection that a peer dialled. Only the peer writes to it."""
+    """The asyncio protocol for a connection that a peer opened to this node, over which this node receives its messages."""
 
     def __init__(self, mesh: PeerMesh) -> None:
         self._mesh = mesh
@@ -450,7 +453,7 @@ class PeerMesh:
             self.abort_handshake(next(iter(self.handshakes)))
 
     def abort_handshake(self, inbound: _Inbound) -> None:
-        """Close a connection that has not completed its handshake in time, or that must make way for a newer one."""
+        """Close an accepted peer connection that missed its handshake deadline, or is the oldest of too many without one."""
         self.handshakes.pop(inbound, None)
         self._count("peer_connections_refused")
         inbound.abort()

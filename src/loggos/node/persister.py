@@ -102,9 +102,10 @@ class Persister:
             self._owner.on_backpressure(True)
 
     def _is_stuck(self) -> bool:
-        """Return whether the write-ahead log is stalled: its backlog is at the limit, the disk is full, or a write is overdue.
+        """Return whether the write-ahead log is stalled: its backlog is at the limit, the disk is full, or a write is too slow.
 
-        Consensus messages that wait for it would be outdated by the time they could be sent.
+        Too slow means longer than DISK_FULL_RETRY_MS. Consensus messages that wait for a stalled log would be outdated by the
+        time they could be sent.
         """
         return self.has_backpressure or self.waits_for_space or self.busy_seconds() * 1000 > DISK_FULL_RETRY_MS
 

@@ -25,7 +25,7 @@ class _Round:
 
 
 class BarrierQueue:
-    """The callers in one process that wait until a local read is linearizable, like ZooKeeper's `sync`."""
+    """A queue of the callers in one process that wait until a local read is linearizable, as with ZooKeeper's `sync`."""
 
     def __init__(self, timeout_s: float, first_context: int = 0) -> None:
         """Create a queue of callers that wait for a linearizable read, and that fail after `timeout_s`.

@@ -23,7 +23,7 @@ from loggos.storage.snapshots import SnapshotReader
 
 
 class ReplayEngine(Protocol):
-    """The methods of the consensus engine that replaying the journal needs: it decides which stored entries take effect."""
+    """The interface that replaying the write-ahead log at startup needs from the consensus engine, which picks what to apply."""
 
     def ready(self) -> Ready | None: ...
     def applied(self, slot: Slot) -> None: ...

@@ -134,7 +134,7 @@ class Replica:
         self._handlers[kind] = handler
 
     def make_levels(self) -> ClusterLevels:
-        """Create the record of which feature levels each node supports."""
+        """Create the table of which feature levels (like Kafka's metadata versions) each node of the cluster supports."""
         return ClusterLevels(self.registry.levels, self.mesh.links)
 
     def make_barriers(self) -> BarrierQueue:
@@ -256,9 +256,11 @@ class Replica:
     def propose(
         self, machine: int, command: bytes, proposer: object = None, *, priority: Priority = Priority.METADATA, until_ms: int = 0
     ) -> None:
-        """Queue a command for the replicated log. Raises OverloadedError or NotReadyError if it was not queued.
+        """Queue `command` for the state machine with id `machine`, to be appended to the replicated log.
 
-        `proposer` is any object, which listeners find in `outbox.proposer` while the command is being applied.
+        Raises OverloadedError or NotReadyError if it was not queued. `proposer` is any object that identifies the caller;
+        listeners find it in `outbox.proposer` while the command is being applied. `until_ms`, unless 0, is a deadline on the
+        cluster's clock after which the command has no effect.
         """
         self.registry.check_active(machine, until_ms)
         self.outbox.put(machine, command, proposer, priority, until_ms)
@@ -538,7 +540,7 @@ class Replica:
             self.engine.compact(compactable)
 
     def snapshot_installed(self) -> None:
-        """Act on the members in the snapshot that has just replaced this node's state."""
+        """After a peer's snapshot has replaced this node's state, put the cluster membership that it contains into effect."""
         self.stored_chosen = max(self.stored_chosen, self.registry.slot)
         self.on_membership()
 

@@ -215,7 +215,10 @@ class ClusterMember:
         return len(self._voters) == 1 if self.roster.record is None else self.roster.voters == [self.config.node]
 
     async def _check_cluster(self, identity: Identity) -> None:
-        """Raise ConfigError if the data directory belongs to another cluster than the node's record names."""
+        """Raise ConfigError if the cluster id in the data directory's `identity` is not the one saved with the node's secrets.
+
+        Disaster recovery assigns another cluster id, so a recovered directory passes, and its id is saved instead.
+        """
         record = self.roster.record
         if record is None:
             return
@@ -344,7 +347,11 @@ class ClusterMember:
         return identity
 
     async def _identity_in_changed_cluster(self) -> Identity | None:
-        """Return the identity record of this empty node if a peer shows that its cluster takes the members from the log."""
+        """For a node with an empty data directory, return the contents of its identity file, with the cluster id of its peers.
+
+        This is for a cluster whose members are recorded in the replicated log, and not in the configuration. Return None if no
+        peer's handshake shows such a cluster.
+        """
         cluster_id = self.roster.cluster_id_among(self._hellos.values())
         if not cluster_id:
             return None
@@ -447,7 +454,7 @@ class ClusterMember:
                 replica.peer_hello(node, self._hellos[node])
 
     async def _log_missing_leader(self, replica: Replica) -> None:
-        """Log why there is no leader once that has lasted a while, and again whenever the reason changes."""
+        """Run forever, logging why there is no leader once that has lasted NO_LEADER_LOG_MS, and when the reason changes."""
         logged: dict[str, Any] | None = None
         while True:
             await asyncio.sleep(NO_LEADER_LOG_MS / 1000)

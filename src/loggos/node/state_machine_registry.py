@@ -46,9 +46,9 @@ class AnyOutcome(Protocol):
 
 
 class StateMachine(Protocol):
-    """A deterministic state machine: no clock, no randomness, no I/O, and bounded work per command.
+    """The interface of a replicated state machine, which must be deterministic: no clock, no randomness and no I/O.
 
-    An optional `LEVEL` attribute gives the feature level that it requires.
+    Its work per command must be bounded. An optional `LEVEL` attribute gives the cluster feature level that it requires.
     """
 
     @property
@@ -89,7 +89,7 @@ class StateMachine(Protocol):
 
 @runtime_checkable
 class Discardable(Protocol):
-    """A state machine that can free its state before a snapshot is restored, because two copies may not fit in memory."""
+    """The interface of a state machine that can free its state before restoring a snapshot, in case both exceed the memory."""
 
     def discard_steps(self) -> Iterator[None]:
         """Discard the state and free its memory, in bounded steps. Afterwards the state is as it was at creation."""
@@ -98,7 +98,7 @@ class Discardable(Protocol):
 
 @runtime_checkable
 class DiscardListener(Protocol):
-    """A log listener that tolerates its state machine being emptied while a peer's snapshot is installed."""
+    """The interface of a log listener that allows its state machine to be emptied while a peer's snapshot is installed."""
 
     def on_discarded(self) -> None:
         """Called before the state is freed to make way for a snapshot. Nothing is applied until `restored` is called."""
@@ -107,7 +107,7 @@ class DiscardListener(Protocol):
 
 @runtime_checkable
 class HasFastPath(Protocol):
-    """A state machine with a fast path for its most common command."""
+    """The interface of a state machine that has an optimised way to apply its most common command."""
 
     def apply_fast(self, batch: bytes, at: int, end: int, index: Index, stamps: Any) -> tuple[Any, ...] | None:
         """Apply the command in batch[at:end] by a shortcut, if it is one operation of the most common kind and succeeds.
@@ -122,7 +122,7 @@ FastPath = Callable[[bytes, int, int, Index, Stamps], tuple[Any, ...] | None]
 
 
 class EventSource(Protocol):
-    """A state machine that emits events, such as "this lock is gone", for other state machines to consume."""
+    """The interface of a state machine that emits events, such as "this lock is gone", for other state machines to consume."""
 
     @property
     def EMITS(self) -> Collection[EventType]:
@@ -137,7 +137,10 @@ class EventSource(Protocol):
 
 
 class EventConsumer(Protocol):
-    """A state machine that consumes the events of other state machines, as part of applying the command that emitted them."""
+    """The interface of a state machine that reacts to events from other state machines, such as "this lock is gone".
+
+    It handles each event as part of applying the log command that caused it.
+    """
 
     @property
     def CONSUMES(self) -> Collection[EventType]:
@@ -337,10 +340,10 @@ class StateMachineRegistry:
     # --- snapshots -----------------------------------------------------------------------------------------------------------
 
     def slices(self, machine_ids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
-        """Return an iterator of (state machine id, chunk) that serialises the current state of these state machines.
+        """Return an iterator of (state machine id, chunk of bytes) that serialises the current state of these state machines.
 
-        Starting another snapshot of one of them invalidates the iterator. The counters in `self.walks` show when that has
-        happened.
+        Starting another snapshot of one of them invalidates the iterator. A caller can detect that through `self.walks`, which
+        counts the snapshots started for each state machine.
         """
         parts = []
         for machine_id in machine_ids:

@@ -78,7 +78,7 @@ class Header(NamedTuple):
 
 
 class MalformedError(ValueError):
-    """The body of a journal record has a valid checksum, but not the layout that its record type requires."""
+    """The exception for a journal record whose body has a valid checksum, but not the layout that its record type requires."""
 
 
 def next_sector(offset: int) -> int:

@@ -43,7 +43,7 @@ NO_HARD_STATE: Final = HardState(NO_BALLOT, NO_SLOT)
 
 @dataclass(slots=True)
 class Segment:
-    """One file of the journal."""
+    """The bookkeeping for one file of the write-ahead log: its number, its size, and the highest log slot in it."""
 
     number: int
     size_bytes: int

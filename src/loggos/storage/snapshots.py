@@ -121,7 +121,7 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """Reads one verified snapshot."""
+    """A handle for reading one snapshot file whose checksums were verified: its metadata, and its state chunk by chunk."""
 
     def __init__(self, disk: Disk, slot: Slot, meta: bytes, size_bytes: int, skipped: tuple[DamageError, ...]) -> None:
         self.slot = slot
@@ -206,7 +206,10 @@ def _check_footer(body: bytes, path: str, offset: int, expected: tuple[int, int,
 
 
 class SnapshotStore:
-    """The snapshots of one node. Create it with `await SnapshotStore.open(disk)`."""
+    """The directory of a node's snapshot files: it writes them, finds the newest intact one, and deletes old ones.
+
+    Create it with `await SnapshotStore.open(disk)`.
+    """
 
     def __init__(self, disk: Disk, *, kept: int = SNAPSHOTS_KEPT) -> None:
         assert kept > 0, kept

@@ -43,7 +43,10 @@ _NEEDS_LEVEL: Final = "the members can change only after all nodes have run this
 
 
 class MembershipManager:
-    """Adds, replaces and removes nodes, promotes learners, and applies each change of members to this node's replica."""
+    """The component that adds, replaces and removes the cluster's nodes at run time, and promotes learners to voters.
+
+    It also applies each committed membership change to this node's peer connections and other components.
+    """
 
     def __init__(self, config: NodeConfig, replica: Replica, roster: Roster) -> None:
         self._config = config
@@ -65,7 +68,10 @@ class MembershipManager:
     # --- following the log ------------------------------------------------------------------------------------------------------
 
     def follow_engine(self) -> None:
-        """Apply the consensus engine's members to the peer connections and to the replica's components, if they have changed."""
+        """If a membership change has taken effect in the consensus engine, pass the member list on to the rest of this node.
+
+        That updates its peer connections, and its tracking of the nodes' feature levels, disk space and state checksums.
+        """
         replica = self._replica
         membership = replica.engine.membership
         if membership.version == self._slot:
@@ -100,9 +106,10 @@ class MembershipManager:
             self._improve()
 
     def _repeat_hello(self) -> None:
-        """On a learner, resend the handshake message now and then.
+        """On a non-voting node (a learner), resend the connection handshake to all peers every PEER_HELLO_RETRY_MS.
 
-        A removed learner sends nothing else, so it would not notice that its connections are dead, and never dial again.
+        A learner that was removed from the cluster sends nothing else, so it would not notice that its connections are dead, and
+        would never reconnect and learn of its removal.
         """
         replica = self._replica
         now_s = replica.env.clock.monotonic()
@@ -125,7 +132,7 @@ class MembershipManager:
         return self.is_connected(node) and self._replica.engine.is_caught_up(node)
 
     def can_rely_on(self, voters: list[NodeId]) -> bool:
-        """Return whether a majority of these nodes is connected to this leader, and could vote at once."""
+        """Return whether a majority of `voters` are connected to this leader, are caught up with its log, and lost no data."""
         engine = self._replica.engine
         return 2 * sum(self.is_connected(node) and engine.can_rely_on([node]) for node in voters) > len(voters)
 
@@ -143,7 +150,7 @@ class MembershipManager:
         return replica.leader == replica.node and replica.engine.can_change_members() and is_current
 
     def make_planner(self) -> Planner:
-        """Create the component that decides the next list of members."""
+        """Create the `Planner` that computes the cluster's next member list from the present one."""
         return Planner(self._present, self._replica.engine.next_slot(), self)
 
     def _improve(self) -> None:
@@ -203,7 +210,7 @@ class MembershipManager:
             raise TemporaryRefusalError(_NEEDS_LEVEL)
 
     def _has_level(self) -> bool:
-        """Return whether all nodes are known to run a release that can change the members."""
+        """Return whether all nodes are known to run a release that supports adding and removing nodes at run time."""
         return self._replica.levels.next(self._replica.level) >= LEVEL
 
     def _on_frame(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
@@ -228,7 +235,10 @@ class MembershipManager:
         ]
 
     async def describe(self) -> list[MemberStatus]:
-        """Return the members as the leader sees them, or as this node does if the leader does not answer soon."""
+        """Return each cluster member's address, role and health as the leader sees them.
+
+        If the leader cannot be asked or does not answer within MEMBERS_PATIENCE_MS, return this node's own view instead.
+        """
         if self._replica.leader == NO_NODE or not self._has_level():
             return self.members()
         try:
@@ -310,7 +320,10 @@ class MembershipManager:
         return Reply(number)
 
     async def _ask(self, request: Request) -> Reply | None:
-        """Send a request to change or list the members to the leader once. Return its reply, or None if none arrives soon."""
+        """Send a request to change or list the cluster's members to the leader once.
+
+        Return the reply, or None if none arrives within MEMBERS_CHECK_MS.
+        """
         replica = self._replica
         replied = self._requests[request.number] = replica.env.loop.create_future()
         if replica.leader == replica.node:

@@ -14,7 +14,7 @@ from loggos.node.registrations.state_machine import NodeInfo
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member of the cluster, and its condition as one node sees it."""
+    """A status report on one cluster member: its address, its role, and whether it is connected and caught up with the log."""
 
     node: int
     joined: int  # the log slot in which it joined; 0 for the nodes of the first start
@@ -26,7 +26,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
     @property
     def info(self) -> NodeInfo:
-        """What the log records about this member."""
+        """This member's id, address and role as the replicated log stores them, without its connection status."""
         return NodeInfo(self.node, self.joined, self.address, self.is_voter, self.wants_vote)
 
 

@@ -13,7 +13,7 @@ from loggos.node.registrations.state_machine import MembersStateMachine, NodeInf
 
 
 class MembershipDetails(msgspec.Struct, frozen=True):
-    """What the log records about the members besides their votes. The consensus engine stores it as opaque bytes."""
+    """The list of a cluster's nodes with their addresses and roles. The consensus engine stores it in the log as opaque bytes."""
 
     nodes: tuple[NodeInfo, ...]  # ordered by id
     unpaired: int = 0  # a voter that was promoted as the first of two, while the second has not been; otherwise 0
@@ -38,7 +38,10 @@ class MembershipDetails(msgspec.Struct, frozen=True):
 
 
 def decode_details(membership: Membership) -> MembershipDetails:
-    """Return the nodes of a membership that has changed since the cluster's first start, with their addresses."""
+    """Decode the list of nodes, with their addresses and roles, that `membership` carries as opaque bytes.
+
+    Only a membership that has changed since the cluster's first start has such a list.
+    """
     return msgspec.msgpack.decode(membership.details, type=MembershipDetails)
 
 

@@ -77,13 +77,16 @@ class Roster:
 
     @property
     def has_cluster(self) -> bool:
-        """Whether the node's record shows that it belongs to an existing cluster, so that it must not found one."""
+        """Whether this node has saved the id of a cluster that it belongs to, in which case it must not bootstrap another."""
         return self.record is not None and self.record.cluster_id != NO_CLUSTER_ID
 
     # --- the record -------------------------------------------------------------------------------------------------------------
 
     async def load(self) -> None:
-        """Read the node's record of its cluster. Raises ConfigError if the node was removed, or needs a record and has none."""
+        """Load the cluster id and the member list that this node has saved on disk, if any.
+
+        Raises ConfigError if they say that the node was removed, or if they are missing and its configuration lists no voters.
+        """
         record = self._saved = await self._store.load()
         if record is None:
             if self._config.address:
@@ -105,7 +108,10 @@ class Roster:
             await self._save()
 
     def forget_changes(self) -> None:
-        """Reset the member list to the configured one, since a recovered or restored log has no change of members."""
+        """Reset this node's saved member list to the one in its configuration, after disaster recovery or a restore from backup.
+
+        Call this when the replicated log holds no membership change, so that the saved list does not apply to it.
+        """
         record = self.record
         if record is not None and record.members and not record.members_slot:
             self._adopt(replace(record, joined=0, members=tuple(configured_nodes(self._config))))
@@ -231,7 +237,11 @@ class Roster:
             raise PeerError(f"node {node} is not a member: add nodes with `loggos join`, not in the configuration")
 
     def drop_departed(self) -> None:
-        """Disconnect removed nodes that consensus does not need any more, and stop dialling disconnected non-members."""
+        """Close the connections to nodes that have left the cluster, and stop dialling them.
+
+        A removed node that is still connected is kept until another node has its id or a majority of the voters has stored its
+        removal, because it may be the only one that knows that the removal is committed.
+        """
         for node in list(self._mesh.links):
             hello = self._mesh.hello_of(node)
             info = self.nodes.get(node)

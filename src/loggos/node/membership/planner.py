@@ -24,11 +24,11 @@ from loggos.node.registrations.state_machine import NodeInfo
 
 
 class TemporaryRefusalError(CommandRejectedError):
-    """A change of members is refused because of the nodes' present condition."""
+    """The exception for a membership change that is refused for the moment, as when a node is down, and may succeed later."""
 
 
 class LeaderView(Protocol):
-    """What the leader knows about the condition of the members."""
+    """The interface through which `Planner` asks the leader which cluster members are connected and caught up with the log."""
 
     def is_connected(self, node: NodeId) -> bool:
         """Return whether the member is the leader, or is connected to it."""
@@ -37,7 +37,7 @@ class LeaderView(Protocol):
         """Return whether the member is connected, answers the leader, and holds nearly the whole log."""
 
     def can_rely_on(self, voters: list[NodeId]) -> bool:
-        """Return whether a majority of these nodes could vote at once."""
+        """Return whether a majority of `voters` are connected to the leader, are caught up with its log, and lost no data."""
 
     def announced_address(self, node: NodeId) -> str:
         """Return the address that a connected member reports as its own, or ""."""
@@ -134,7 +134,11 @@ class Planner:
         return self._present
 
     def promote(self) -> MembershipDetails:
-        """Return the members with one more voter, if enough learners are ready to bring the voters to an odd number."""
+        """Return the member list with one learner promoted to voter, or unchanged if none should be.
+
+        A learner qualifies if it wants to vote and has caught up with the log. To keep the number of voters odd, two must qualify
+        if it is odd already; a later call promotes the second.
+        """
         voters = self._present.voters
         waiting = [info for info in self._present.nodes if info.wants_vote and not info.is_voter]
         ready = [info for info in waiting if self._view.is_caught_up(NodeId(info.node))]

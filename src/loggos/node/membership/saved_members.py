@@ -21,7 +21,7 @@ _TEMPORARY: Final = "member.json.tmp"
 
 
 class NodeRemovedError(ConfigError):
-    """This node was removed from its cluster, or another machine has replaced it, so it must not run."""
+    """The exception that stops a node because it was removed from its cluster, or another machine has replaced it."""
 
     def __init__(self, node: int) -> None:
         super().__init__(
@@ -31,7 +31,10 @@ class NodeRemovedError(ConfigError):
 
 
 class MemberRecord(msgspec.Struct, frozen=True):
-    """A node's record of its place in the cluster. The JSON keys are stored, so they must not change."""
+    """The record that a node saves outside its log: its cluster id, its own id, and the last member list that it knows.
+
+    The JSON keys are stored, so they must not change.
+    """
 
     cluster_id: int  # 0 only for a node that is to found the cluster and has not done so
     node: int
@@ -43,7 +46,10 @@ class MemberRecord(msgspec.Struct, frozen=True):
 
 
 def founder_record(node: int) -> MemberRecord:
-    """Return the membership record that `loggos init` saves for a first node. It lets the node create a cluster, once."""
+    """Return the record that `loggos init` saves for a cluster's first node: its node id, and no cluster id yet.
+
+    The missing cluster id permits that node to bootstrap a cluster.
+    """
     return MemberRecord(NO_CLUSTER_ID, node)
 
 

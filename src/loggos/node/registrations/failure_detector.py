@@ -79,7 +79,10 @@ class FailureDetector(BaseLogListener):
         self._schedule_tick()
 
     async def wait_until_recorded(self) -> None:
-        """Wait until this node's exited child processes are fenced on the log, but only briefly: there may be no leader."""
+        """Wait until the replicated log records that this node's exited broker and block store processes are dead (fenced).
+
+        The wait ends after DEREGISTER_WAIT_MS at the latest, because there may be no leader.
+        """
         self._exits_recorded.clear()
         if self._exited_registrations():
             with suppress(TimeoutError):

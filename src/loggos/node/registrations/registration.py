@@ -75,17 +75,21 @@ class RegistrationManager(BaseLogListener):
         self._tick()
 
     def is_confirmed(self) -> bool:
-        """Return whether the leader acknowledged a heartbeat so recently that it cannot have fenced this process for silence."""
+        """Return whether this broker or block store can be sure that the leader has not declared it dead for missing heartbeats.
+
+        That is so if it is registered, and the leader has acknowledged a heartbeat that was sent within the last two thirds of
+        the heartbeat timeout.
+        """
         return bool(self.epoch) and self._now_ms() - self._confirmed_ms < 2 * self._lease_ms // 3
 
     def serve(self, addresses: tuple[Address, ...]) -> None:
-        """Mark this process's registration as live, and publish its addresses. Call this once all its ports are open."""
+        """Announce to the cluster that this broker or block store serves at `addresses`. Call this once its ports are open."""
         self._addresses = addresses
         self._wanted = RegistrationState.LIVE
         self._reconcile()
 
     def drain(self) -> None:
-        """Mark this process's registration as draining, so that other nodes take over its work before it exits."""
+        """Announce that this broker or block store is about to exit, so that other nodes take over its work first."""
         self._wanted = RegistrationState.DRAINING
         self._reconcile()
 
@@ -115,7 +119,7 @@ class RegistrationManager(BaseLogListener):
         self._reconcile()
 
     def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        """After a leader change, make this broker or block store check soon whether a heartbeat to the new leader is due."""
+        """After a leader change, make this broker or block store check within HEARTBEAT_MS whether to send a heartbeat."""
         self._alarm.within(HEARTBEAT_MS)
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:

@@ -53,7 +53,7 @@ class FenceReason(IntEnum):
 
 
 class Address(Record, frozen=True):
-    """The address at which a process serves one protocol."""
+    """A record of the "host:port" at which a broker or block store process serves one protocol."""
 
     protocol: str
     at: str  # "host:port"
@@ -96,12 +96,15 @@ class Registration(Record, frozen=True):
 
     @property
     def is_fenced(self) -> bool:
-        """Whether the registration is fenced."""
+        """Whether the cluster has declared this broker or block store process dead, and so rejects its commands."""
         return self.state is RegistrationState.FENCED
 
 
 class NodeInfo(Record, frozen=True):
-    """One node of the cluster. Ids are reused, so a member is identified by its id together with `joined`."""
+    """The replicated record of one cluster node: its id, its peer address and whether it votes.
+
+    Ids are reused, so a member is identified by its id together with `joined`, the log slot in which it joined.
+    """
 
     node: int
     joined: int  # the log slot in which it joined; 0 for the nodes of the first start
@@ -151,7 +154,10 @@ class ChangeState(Command, frozen=True, tag=2):
 
 
 class Fence(Command, frozen=True, tag=3):
-    """The command that fences a registered process, so that its later commands under this epoch are rejected."""
+    """The log command that declares a broker or block store process dead, like fencing a broker in Kafka.
+
+    Later commands that carry the `epoch` of that process's registration are rejected.
+    """
 
     node: int
     kind: str
@@ -170,13 +176,19 @@ class ChangeNodes(Command, frozen=True, tag=4):
 
 
 class StartDrain(Command, frozen=True, tag=10):
-    """The command that starts the drain of a node, or changes its terms. It needs DRAIN_LEVEL."""
+    """The log command that starts moving all partitions and blocks off a node (a drain), or changes the options of that drain.
+
+    It needs the cluster feature level DRAIN_LEVEL.
+    """
 
     drain: Drain
 
 
 class CancelDrain(Command, frozen=True, tag=11):
-    """The command that returns a draining node to service. It needs DRAIN_LEVEL."""
+    """The log command that stops moving partitions and blocks off a node, and returns the node to service.
+
+    It needs the cluster feature level DRAIN_LEVEL.
+    """
 
     node: int
 
@@ -204,11 +216,11 @@ class MembersStateMachine(TableStateMachine):
 
     @property
     def has_changed(self) -> bool:
-        """Whether a node has ever joined, left or been drained. Until then, no data is moved for the sake of balance."""
+        """Whether a node has ever joined or left the cluster, or been drained of its data. Only then is data rebalanced."""
         return bool(len(self.nodes) or len(self.drains))
 
     def drain_of(self, node: int) -> Drain | None:
-        """Return the drain of a node, or None if it is not being drained."""
+        """Return the operator's request to move all partitions and blocks off `node`, or None if absent or cancelled."""
         drain = self.drains.get(node)
         return None if drain is None or drain.is_cancelled else drain
 

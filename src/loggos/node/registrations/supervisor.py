@@ -98,12 +98,15 @@ class ProcessSupervisor:
 
     @property
     def is_crash_looping(self) -> bool:
-        """Whether the child process has exited several times in a row, and has not stayed up for long since."""
+        """Whether the child process has exited at least PROCESS_CRASH_LOOP_EXITS times in a row, and has not stayed up since."""
         has_recovered = self._child is not None and self._is_steady()
         return self._exits >= PROCESS_CRASH_LOOP_EXITS and not has_recovered
 
     def status(self) -> dict[str, Any]:
-        """Return whether the child process runs, how often it was started, and why it last exited, unless that was long ago."""
+        """Return a dict with whether the child process runs, how often it was started, and why it last exited.
+
+        The reason is "" once the restarted process has stayed up long enough to count as recovered.
+        """
         runs = self._child is not None
         return {"runs": runs, "starts": self.starts, "why": "" if runs and self._is_steady() else self._reason}
 

@@ -180,7 +180,7 @@ class RemoteLog:
     # --- the Log interface ------------------------------------------------------------------------------------------------------
 
     def _is_level_active(self, level: int) -> bool:
-        """Return whether a state machine that requires this feature level accepts proposals."""
+        """Return whether this process has seen the cluster's feature level (like Kafka's metadata version) reach `level`."""
         return level <= max(self._mirrors.stamps.level, OLDEST_LEVEL)
 
     def propose(

@@ -110,7 +110,7 @@ class Welcome(msgspec.Struct, frozen=True):
 
 
 class OutcomeCodec(Protocol):
-    """Serialises the results of one state machine's commands, for sending to child processes. Each service supplies its own."""
+    """The interface for serialising the results of a state machine's commands for child processes. Each service implements it."""
 
     def encode(self, outcome: Any, replies: bool) -> bytes:
         """Serialise a command's result. The replies for its client are included only if `replies` is True."""
@@ -133,7 +133,10 @@ class BatchItem(NamedTuple):
 
 
 class AppliedBatch(NamedTuple):
-    """The part of an applied log entry that one frame carries to a child process. Unless `is_done`, more frames follow."""
+    """A decoded message from a node's main process to a child process, with the commands and events of an applied log entry.
+
+    An entry may span several messages; `is_done` is True in the last.
+    """
 
     stamps: Stamps
     applied: Index  # the log's index after these items

@@ -53,7 +53,7 @@ class RemoteProposal(NamedTuple):
 
 
 class ConnectionOwner(Protocol):
-    """The attributes and methods of `LogServer` (server.py) that a child process's connection uses."""
+    """The interface that a child process's connection needs from `LogServer`, which serves the replicated log to it."""
 
     env: Environment
     replica: Replica
@@ -305,7 +305,7 @@ class RemoteConnection(asyncio.Protocol):
 
 
 class RejectedConnection(asyncio.Protocol):
-    """Closes a connection that exceeds the connection limit."""
+    """The asyncio protocol for a child process's connection that exceeds the connection limit. It closes it immediately."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         cast(asyncio.Transport, transport).abort()

@@ -49,7 +49,10 @@ class ChunkBuffer:
 
 
 class MirrorSet:
-    """A child process's copies of state machines, and their listeners. `machines` has each subscription by state machine id."""
+    """A container for a child process's own copies of replicated state machines, and the listeners to notify of their changes.
+
+    `machines` maps the id of each state machine to how the process subscribes to it.
+    """
 
     def __init__(self, machines: Mapping[int, FollowedMachine]) -> None:
         self.machines = dict(machines)

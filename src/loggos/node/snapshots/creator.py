@@ -17,11 +17,10 @@ from loggos.storage.snapshots import SnapshotStore
 
 
 class SnapshotCreator:
-    """Takes one snapshot at a time.
+    """The component that takes snapshots of a node's state, one at a time, so that its write-ahead log can be truncated.
 
-    A snapshot is due when the journal has grown by `journal_bytes` or by the last snapshot's size, whichever is larger, times a
-    random factor from 0.5 to 1. All journals grow alike, and without that jitter all nodes would load their disks, or one shared
-    disk, at the same time.
+    It takes one when that log has grown by `journal_bytes` or by the last snapshot's size, whichever is larger, times a random
+    factor from 0.5 to 1. Without that jitter all nodes would load their disks, or one shared disk, at the same time.
     """
 
     def __init__(self, replica: ReplicaContext, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
@@ -45,7 +44,7 @@ class SnapshotCreator:
         self._last_bytes = snapshot_bytes
 
     def tick(self) -> None:
-        """Start a snapshot if one is due or was requested."""
+        """Start a snapshot if one was requested, or if the write-ahead log has grown past its threshold since the last one."""
         if self._task is None and (self._is_wanted or self._grown() > self._due_bytes()):
             self.begin()
 
@@ -53,7 +52,7 @@ class SnapshotCreator:
         return self._due_share * max(self._every_bytes, self._last_bytes)
 
     def _draw_share(self) -> float:
-        """Return a random factor from 0.5 to 1 for the snapshot threshold, so that nodes do not take snapshots together."""
+        """Return a random factor from 0.5 to 1 for the log growth that triggers a snapshot, so that nodes take theirs apart."""
         return 1 - self._replica.env.entropy.below(SNAPSHOT_JITTER_STEPS) / (2 * SNAPSHOT_JITTER_STEPS)
 
     def request(self) -> None:

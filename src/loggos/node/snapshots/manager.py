@@ -11,7 +11,7 @@ from loggos.storage.snapshots import SnapshotStore
 
 
 class SnapshotManager:
-    """Passes the replica's ticks and connection events to its snapshot creator, sender and receiver."""
+    """The component that holds a node's snapshot creator, sender and receiver, and passes timer ticks and disconnects to them."""
 
     def __init__(self, replica: ReceiverOwner, journal: Journal, store: SnapshotStore, journal_bytes: int) -> None:
         self.creator = SnapshotCreator(replica, journal, store, journal_bytes)

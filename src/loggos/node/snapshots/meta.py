@@ -12,7 +12,7 @@ from loggos.consensus.types import Membership
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """The log position and the membership at a snapshot."""
+    """The metadata that is stored with a snapshot: its position in the replicated log, and the cluster's membership there."""
 
     slot: int
     index: int

@@ -26,7 +26,7 @@ from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
 
 
 class ReceiverOwner(ReplicaContext, Protocol):
-    """The parts of a node's log replica that are needed to receive and install a peer's snapshot."""
+    """The interface that `SnapshotReceiver` needs from `Replica` to receive and install a peer's snapshot."""
 
     tail: LogTail
     leader_tracker: LeaderTracker
@@ -39,11 +39,11 @@ class ReceiverOwner(ReplicaContext, Protocol):
         """Write a log line if the cluster's feature level has changed, and return whether it has."""
 
     def snapshot_installed(self) -> None:
-        """Act on the members in the snapshot that has just replaced this node's state."""
+        """Called after a peer's snapshot has replaced this node's state, to put the cluster membership in it into effect."""
 
 
 class IncomingSnapshot:
-    """A snapshot that is being received."""
+    """The state of one snapshot transfer from a peer: its sender, its log position, and the chunks waiting to be written."""
 
     def __init__(self, sender: NodeId, slot: Slot, meta: bytes, now: float) -> None:
         self.sender = sender
@@ -57,7 +57,7 @@ class IncomingSnapshot:
 
 
 class SnapshotReceiver:
-    """Receives and installs snapshots for one replica."""
+    """The component that receives a peer's snapshot when this node lags too far behind, and replaces the node's state with it."""
 
     def __init__(self, replica: ReceiverOwner, store: SnapshotStore) -> None:
         self._replica = replica
@@ -88,7 +88,11 @@ class SnapshotReceiver:
     # --- frames --------------------------------------------------------------------------------------------------------------
 
     def on_begin(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        """Start receiving a peer's snapshot. Reject it if it is not ahead of this node, or if another transfer has priority."""
+        """Handle the first message of a snapshot transfer from the peer `node`: start receiving, or send a rejection.
+
+        It is rejected if the snapshot is not ahead of this node's log, or if another peer is already sending one. Only the leader
+        may displace another peer's transfer, and only if that has stalled.
+        """
         (slot,) = SLOT.unpack_from(body)
         if decode_meta(body[SLOT.size :]).slot != slot:
             raise PeerError(f"the snapshot at slot {slot} has the metadata of another slot")
@@ -190,7 +194,10 @@ class SnapshotReceiver:
     # --- installing -------------------------------------------------------------------------------------------------------------
 
     async def _install(self, incoming: IncomingSnapshot) -> None:
-        """Replace the state with the newest stored snapshot, unless this node has meanwhile applied the log beyond it."""
+        """Replace this node's state with the snapshot that it has just received from a peer and stored on disk.
+
+        Does nothing if the node has meanwhile applied the log up to that snapshot's position.
+        """
         reader = await self._store.latest()
         if reader is None:
             return
@@ -217,10 +224,10 @@ class SnapshotReceiver:
         replica.schedule()
 
     def _make_pause(self, incoming: IncomingSnapshot) -> Callable[[], Awaitable[None]]:
-        """Return the coroutine function to await between the steps of installing a snapshot.
+        """Return an async function to await between the steps of installing the snapshot `incoming`, so that other tasks can run.
 
-        It keeps consensus from fetching the entries that the snapshot covers, and sends periodic acknowledgements so that the
-        sender keeps the later entries in memory.
+        The function also keeps this node from requesting log entries that the snapshot covers, and sends periodic
+        acknowledgements so that the sender keeps the later entries in memory.
         """
         acknowledged_s = self._now()
 

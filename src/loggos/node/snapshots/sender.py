@@ -26,13 +26,13 @@ from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 
 
 class SenderOwner(ReplicaContext, Protocol):
-    """The parts of a node's log replica that are needed to send snapshots, including its record of the entries in memory."""
+    """The interface that `SnapshotSender` needs from `Replica` to send snapshots and keep later log entries in memory."""
 
     tail: LogTail
 
 
 class _Transfer:
-    """A snapshot that is being sent to one peer."""
+    """The state of sending one snapshot to a peer: how many chunks it has acknowledged, and whether the transfer has failed."""
 
     def __init__(self) -> None:
         self.slot = Slot(0)
@@ -42,7 +42,7 @@ class _Transfer:
 
 
 class _CatchingUp:
-    """A peer that has installed its snapshot and is fetching the entries after it."""
+    """A record of the progress of a peer that has installed a snapshot and is fetching the log entries after it."""
 
     def __init__(self, now: float) -> None:
         self.chosen = Slot(0)
@@ -50,7 +50,7 @@ class _CatchingUp:
 
 
 class SnapshotSender:
-    """Sends snapshots for one replica, at most one per peer at a time."""
+    """The component that streams this node's snapshots to peers that lag too far behind, at most one per peer at a time."""
 
     def __init__(self, replica: SenderOwner, store: SnapshotStore, creator: SnapshotCreator) -> None:
         self._replica = replica
@@ -175,7 +175,10 @@ class SnapshotSender:
         self._replica.tail.pin(node, Slot(self._replica.engine.status().first - 1))
 
     def _unpin_caught_up(self, now: float) -> None:
-        """Stop keeping log entries in memory for each peer that has nearly caught up, or has made no progress for a while."""
+        """Stop reserving log entries in memory for each peer that got a snapshot and has since nearly caught up, or has stalled.
+
+        Stalled means that its commit index has not advanced for LOG_PIN_IDLE_MS.
+        """
         tail = self._replica.tail
         for node, peer in list(self._catching_up.items()):
             chosen = self._replica.engine.peer_chosen(node)
