@@ -36,7 +36,10 @@ class AdminError(LoggosError):
 
 
 class AdminClient:
-    """Calls the first of the nodes at `consoles` ("host:port") that can serve. Without a profile, it uses plain HTTP."""
+    """An HTTP client of the cluster's admin API. It tries the addresses `consoles` ("host:port") until one serves the call.
+
+    It uses TLS and the credentials in `profile`, or plain HTTP if there is no profile.
+    """
 
     def __init__(self, consoles: Sequence[str], profile: Profile | None = None) -> None:
         self.consoles = tuple(consoles)
@@ -49,7 +52,7 @@ class AdminClient:
         return AdminClient(consoles, self.profile)
 
     def call(self, route: str, /, *, timeout_s: float = CALL_TIMEOUT_S, **arguments: object) -> Any:
-        """Call a route, and return its decoded JSON, or `bytes` for a binary response.
+        """Call the admin API endpoint `route`, and return its decoded JSON, or `bytes` for a binary response.
 
         Raises AdminError if the call is rejected, ConnectError if no node can serve it, and OutcomeUnknown if the connection is
         lost after the call was sent.
@@ -86,7 +89,10 @@ class AdminClient:
         return connection
 
     def _exchange(self, connection: http.client.HTTPConnection, route: str, body: bytes, timeout_s: float) -> tuple[int, Any]:
-        """Return the status, and the result or the error message. Closes the connection."""
+        """POST `body` to the admin API endpoint `route`, and close the connection.
+
+        Return the HTTP status, together with the decoded result or the server's error message.
+        """
         headers = {"Content-Type": "application/json"}
         if self.profile is not None:
             headers["Authorization"] = format_basic(self.profile.user, self.profile.secret)
@@ -106,7 +112,10 @@ class AdminClient:
 
 
 def node_profile(secrets: SecretsDirectory, cluster: Sequence[str], consoles: Sequence[str]) -> Profile:
-    """Return a profile of the built-in administrator. It lets the owner of a node's secrets create the first user."""
+    """Return client credentials for the built-in administrator, whose secret is derived from a node's `secrets` directory.
+
+    With them, an operator who can read that directory can create the cluster's first user.
+    """
     secret = secrets.keys(NODE_SECRET_PURPOSE)[0].hex()
     return Profile(tuple(cluster), tuple(consoles), NODE_USER, secret, secrets.ca_bundle())
 

@@ -16,7 +16,7 @@ R = TypeVar("R", bound="Refused")
 
 
 class ConnectError(LoggosError):
-    """No server responded in time, or the connection cannot be used: it is closed, or belongs to another process or loop."""
+    """Raised when no server responds before the timeout, or the client is closed or belongs to another process or event loop."""
 
 
 class OutcomeUnknown(LoggosError):
@@ -52,7 +52,7 @@ class VersionChanged(ClientError):
 
 
 class ConfigError(ClientError):
-    """A `Config` value does not match its declared type. Either the stored value is invalid, or an update was rejected."""
+    """Raised when settings that are read from or written to a `Config` znode do not match their declared type."""
 
 
 class LockError(LoggosError):
@@ -60,11 +60,11 @@ class LockError(LoggosError):
 
 
 class LockTimeout(LockError):
-    """The lock was not acquired in time. The attempt leaves no lock node behind."""
+    """Raised when a lock is not acquired before the timeout. The attempt leaves no znode behind."""
 
 
 class Unreachable(LockTimeout, ConnectError):
-    """The lock was not acquired in time because no server could be reached. It may or may not be held by another client."""
+    """Raised when acquiring a lock times out because no server could be reached. Another client may or may not hold the lock."""
 
 
 class QueueMixed(LockError):
@@ -76,7 +76,10 @@ class QueueMixed(LockError):
 
 
 class LockRefused(LockError, Refused):
-    """The server rejected the znode for acquiring a lock, because of a limit, a missing permission or an invalid path."""
+    """Raised when a lock cannot be acquired because the server rejects the creation of its znode.
+
+    The cause is a limit, a missing permission or an invalid path.
+    """
 
 
 def combined_error(own_class: type[R], kind: type[KazooException], message: str) -> R:
@@ -91,7 +94,7 @@ def combined_error(own_class: type[R], kind: type[KazooException], message: str)
 
 
 class BarrierTimeout(LockTimeout):
-    """Not all parties entered or left a double barrier in time. The caller has withdrawn from the barrier."""
+    """Raised when not all parties enter or leave a double barrier before the timeout. The caller has then withdrawn from it."""
 
 
 class LockLost(LockError):

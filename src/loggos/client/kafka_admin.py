@@ -183,7 +183,7 @@ def explain_partition(kafka: Kafka, name: str, number: str) -> list[str]:
 
 
 def groups(kafka: Kafka) -> Rows:
-    """List all groups, with their state and coordinator."""
+    """List all Kafka consumer groups, with their state and coordinator."""
     return kafka.retry(lambda: _groups(kafka), _COORDINATOR_NOT_READY)
 
 
@@ -197,7 +197,7 @@ def _groups(kafka: Kafka) -> Rows:
 
 
 def group(kafka: Kafka, name: str) -> dict[str, Any]:
-    """Describe a group: its members, and its committed offset and lag in each partition."""
+    """Describe the consumer group `name`: its members, and its committed offset and lag in each partition."""
     return kafka.retry(lambda: _group(kafka, name), _COORDINATOR_NOT_READY)
 
 
@@ -251,7 +251,7 @@ def delete_group(kafka: Kafka, name: str) -> None:
 
 
 def positions(kafka: Kafka, name: str) -> dict[tuple[str, int], int]:
-    """Return a group's committed offsets, by topic and partition."""
+    """Return the committed offsets of the consumer group `name`, by topic and partition."""
     return kafka.retry(lambda: _committed(kafka.coordinator(name), name), _COORDINATOR_NOT_READY)
 
 

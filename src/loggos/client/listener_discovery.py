@@ -25,7 +25,7 @@ _REPLY: Final = struct.Struct(">iqi")  # xid, zxid, error code
 
 
 class WrongSecretError(PermissionError):
-    """A node has rejected the profile's user or secret. The other nodes would reject it too."""
+    """Raised when a node rejects the client's user name or secret. All other nodes would reject it too."""
 
 
 def read_listeners(host: str, port: int, profile: Profile, connect_s: float, timeout_s: float) -> str:
@@ -66,7 +66,10 @@ def _sized(data: bytes) -> bytes:
 
 
 def _read_frame(replies: IO[bytes]) -> bytes:
-    """Return the next frame, which has at least a reply's header. Raises EOFError if the node has closed the connection."""
+    """Read one length-prefixed ZooKeeper message from the stream `replies`, and return it without the prefix.
+
+    Raises EOFError if the server has closed the connection, and OSError if the length is not that of a valid reply.
+    """
     if len(head := replies.read(4)) < 4:
         raise EOFError
     if not _REPLY.size <= (size := int.from_bytes(head)) <= _FRAME_BYTES_MAX:

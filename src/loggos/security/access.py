@@ -31,7 +31,7 @@ _NODE: Final = Principal(NODE_USER, (ADMIN_ROLE,), is_unrestricted=True)
 
 
 class SignInError(ClientError):
-    """A client's credentials are wrong. The message does not reveal whether the user exists."""
+    """Raised when a client's credentials are wrong. The message does not reveal whether the user exists."""
 
 
 class Client(NamedTuple):
@@ -43,30 +43,39 @@ class Client(NamedTuple):
 
 
 def client_of(protocol: str, transport: asyncio.BaseTransport) -> Client:
-    """Describe the client of a connection. Whether it uses TLS is known only once it has sent data."""
+    """Return the `protocol`, IP address and TLS status of the client on `transport`, for access checks and the audit log.
+
+    The TLS status is known only once the client has sent data.
+    """
     host = (transport.get_extra_info("peername") or ("",))[0]
     return Client(protocol, host, transport.get_extra_info("ssl_object") is not None)
 
 
 class NodeSecrets(Protocol):
-    """The part of a node's secrets directory that access control uses."""
+    """The interface that access control needs from a node's secrets directory.
+
+    It provides signing keys, and a durable flag that records that the node requires TLS and authentication.
+    """
 
     def keys(self, purpose: str) -> Sequence[bytes]:
-        """Return the keys that all nodes share for a purpose. Sign with the first, and accept all."""
+        """Return the secret keys that all nodes share for `purpose`, such as signing tokens.
+
+        There are several while the CA is being rotated. Sign with the first, and accept signatures of any.
+        """
         ...
 
     def is_enforced(self) -> bool:
-        """Return whether `set_enforced` was ever called on this node."""
+        """Return whether this node has durably recorded that it requires TLS and authentication on every connection."""
         ...
 
     def set_enforced(self) -> None:
-        """Record durably that security is enforced, so that this holds even if the data directory is wiped (safety rule 34)."""
+        """Record durably that this node requires TLS and authentication, even if its data directory is wiped (safety rule 34)."""
         ...
 
 
 @dataclass(eq=False, slots=True)
 class TrackedConnection:
-    """An open client connection, and the function that closes it."""
+    """A record of an open client connection, with which the server can `close` it when the rights of its user change."""
 
     principal: Principal
     client: Client
@@ -74,7 +83,7 @@ class TrackedConnection:
 
 
 class AccessControl:
-    """The access control of one process.
+    """Authenticates clients, checks their rights and writes the audit log, for all listeners of one server process.
 
     Without `secrets` the cluster is not secured: every client is `ANONYMOUS`, and listeners must offer no way to sign in.
     `read_barrier(done)` calls `done` once `users` is up to date, or after a timeout.
@@ -108,7 +117,10 @@ class AccessControl:
     # --- signing in -------------------------------------------------------------------------------------------------------------
 
     def verify(self, user: str, secret: bytes, client: Client) -> Principal | None:
-        """Return the user's rights if the secret is right according to this node, or None. Nothing is logged or counted."""
+        """Check `secret` against this node's copy of the users. Return the user's identity and rights, or None if it is wrong.
+
+        Unlike `sign_in`, this writes no audit log and updates no metric.
+        """
         digest = hash_secret(secret)
         if user == NODE_USER and self.secrets is not None:
             digests = [hash_secret(key.hex().encode()) for key in self.secrets.keys(NODE_SECRET_PURPOSE)]
@@ -124,9 +136,10 @@ class AccessControl:
         return await self.sign_in_with(lambda: self.verify(user, secret, client), user, client)
 
     async def sign_in_with(self, verify: Callable[[], Principal | None], user: str, client: Client) -> Principal:
-        """Sign a user in with any check, such as a SCRAM proof or a token. Raises SignInError, after a delay.
+        """Authenticate `user` with `verify`, a function that checks a SCRAM proof or a token, and return the user's rights.
 
-        A failed check is repeated after this node has caught up, because the user may just have been added on another node.
+        A failed check is repeated once this node has applied the latest changes of users, because the user may just have been
+        added on another node. If it fails again, SignInError is raised after a delay that slows down guessing.
         """
         principal = verify()
         if principal is None:
@@ -145,17 +158,17 @@ class AccessControl:
         await done.wait()
 
     def record_sign_in(self, principal: Principal, client: Client) -> None:
-        """Log and count a sign-in that `verify` has accepted."""
+        """Write a successful sign-in to the audit log, and count it for the metrics."""
         self.sign_ins += 1
         self._failures.pop(client.host, None)
         logger.info("audit sign-in", {"user": principal.name, "protocol": client.protocol, "client": client.host})
 
     async def delay_failure(self, client: Client, why: str) -> None:
-        """Log, count and delay a failed sign-in whose credential is not a user's, such as a join token."""
+        """Log and count a failed sign-in that names no user, such as a wrong join token, and sleep to slow down guessing."""
         await asyncio.sleep(self._record_failure("", client, why))
 
     def _record_failure(self, user: str, client: Client, why: str = "unknown user") -> float:
-        """Log and count a failed sign-in, and return the seconds by which to delay its response."""
+        """Log and count a failed sign-in, and return the seconds by which to delay the response, to slow down guessing."""
         self.failed_sign_ins += 1
         failures = self._failures[client.host] = self._failures.pop(client.host, 0) + 1
         if len(self._failures) > FAILURE_ADDRESSES_MAX:

@@ -13,7 +13,7 @@ _PEM: Final = re.compile(r"\s*-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)----
 
 
 class Authority(msgspec.Struct, frozen=True):
-    """A CA's certificate and private key, as PEM. `generation` counts the rotations that led to it."""
+    """A CA's certificate and private key, as PEM. `generation` increases by one each time that the cluster replaces its CA."""
 
     certificate: str
     key: str

@@ -6,7 +6,7 @@ import base64
 
 
 def format_basic(user: str, secret: str) -> str:
-    """Return the value of an Authorization header."""
+    """Return the value of the HTTP Authorization header for Basic authentication as `user`."""
     return "Basic " + base64.b64encode(f"{user}:{secret}".encode()).decode()
 
 

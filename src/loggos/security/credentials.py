@@ -28,9 +28,10 @@ class ScramVerifier(Record, frozen=True):
 
 
 class Credential(Record, frozen=True):
-    """The verifiers of one secret. `id` is the log index at which it was added.
+    """The stored form of one of a user's secrets: its SHA-256 and its SCRAM verifiers, against which sign-ins are checked.
 
-    `sha256` is empty if a Kafka client set the credential, because the cluster then never sees the password.
+    `id` is the index in the replicated log at which it was added. `sha256` is empty if a Kafka client set the credential, because
+    the cluster then never sees the password.
     """
 
     sha256: bytes = b""
@@ -51,10 +52,10 @@ def hash_secret(secret: bytes) -> bytes:
 
 
 def scram_salt(user: str) -> bytes:
-    """Return the SCRAM salt of a user's generated secrets.
+    """Return the SCRAM salt for all secrets that the cluster generates for `user`.
 
-    The server sends the salt before it knows which secret the client holds, so all of them share one. It follows from the name,
-    so that the salt does not reveal whether the user exists.
+    A user has several secrets during a rotation. They share one salt, because the server sends it before it knows which secret
+    the client holds. The salt is derived from the name, so that it does not reveal whether the user exists.
     """
     return hashlib.sha256(b"loggos scram salt " + user.encode()).digest()[:16]
 

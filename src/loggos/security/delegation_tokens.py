@@ -26,7 +26,10 @@ _FILE_MAGIC: Final = b"HDTS"
 
 @dataclass(frozen=True, slots=True)
 class DelegationToken:
-    """A token. `service` tells a client for which "host:port" to use it, and is not signed. Times are in ms since 1970."""
+    """A Hadoop delegation token, with which a WebHDFS client authenticates as `user` until `expires_ms`.
+
+    `service` is the "host:port" for which a client uses the token, and is not signed. Times are in ms since 1970.
+    """
 
     user: str
     renewer: str
@@ -36,7 +39,10 @@ class DelegationToken:
     password: bytes = field(default=b"", repr=False)
 
     def signed(self, key: bytes, credential: Credential) -> DelegationToken:
-        """Return this token with the password that ties it to a key of the cluster and to one credential of its user."""
+        """Return a signed copy of this token, whose password is an HMAC under `key` of the token's fields and of `credential`.
+
+        Including the user's credential makes the token invalid once that credential is removed.
+        """
         message = _sized(self._identifier()) + _number(credential.id) + credential.sha256
         return replace(self, password=hmac.digest(key, message, "sha256"))
 
@@ -52,7 +58,7 @@ class DelegationToken:
         return b"".join(map(_sized, (self._identifier(), self.password, KIND.encode(), self.service.encode())))
 
     def to_url_string(self) -> str:
-        """Return the value for the parameter `delegation`."""
+        """Return the token in URL-safe Base64, as the value of WebHDFS's query parameter `delegation`."""
         return base64.urlsafe_b64encode(self.to_bytes()).decode().rstrip("=")
 
     def _identifier(self) -> bytes:
@@ -62,7 +68,10 @@ class DelegationToken:
 
 
 def parse_token(url_string: str) -> DelegationToken | None:
-    """Decode the value of the parameter `delegation`, without verifying it. Returns None if it is not one of our tokens."""
+    """Decode a delegation token from the value of WebHDFS's query parameter `delegation`, without verifying its signature.
+
+    Return None if the value is not a token in the format that Loggos issues.
+    """
     try:
         outer = io.BytesIO(base64.b64decode(url_string + "=" * (-len(url_string) % 4), "-_", validate=True))
         identifier, password, _, service = (_read_sized(outer) for _ in range(4))
@@ -81,7 +90,7 @@ def token_file(token: DelegationToken, services: Iterable[str]) -> bytes:
 
 
 def _number(value: int) -> bytes:
-    """Encode a number that is not negative as Hadoop's VLong: one byte up to 127, else a byte for the size and the digits."""
+    """Encode a non-negative integer as Hadoop's VLong: one byte up to 127, or else a length byte and the big-endian bytes."""
     if value < 0x80:
         return bytes([value])
     size = (value.bit_length() + 7) // 8

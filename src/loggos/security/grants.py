@@ -18,7 +18,7 @@ CLUSTER_NAME: Final = "kafka-cluster"  # the only resource of the type CLUSTER
 
 
 class ResourceType(IntEnum):
-    """The kinds of resource. The numbers below 100 are those of Kafka's protocol."""
+    """The kinds of resource to which an ACL entry can apply. The values below 100 are those of Kafka's protocol."""
 
     TOPIC = 2
     GROUP = 3
@@ -57,7 +57,7 @@ _IMPLIED_BY: Final = {
 
 
 class Grant(Record, frozen=True, order=True):
-    """Allows or denies an operation on the resources with a name or a name prefix.
+    """An ACL entry, which allows or denies an operation on the resources with a name or a name prefix.
 
     `subject` is "user:NAME", "role:NAME" or "user:*". `host` limits the grant to one client address; "" means any. The prefix of
     a path matches whole components, so "/app" covers "/app" and "/app/x", but not "/apple".
@@ -72,7 +72,7 @@ class Grant(Record, frozen=True, order=True):
     host: str = ""
 
     def covers(self, resource: ResourceType, name: str) -> bool:
-        """Return whether the grant is about this resource."""
+        """Return whether this ACL entry matches the resource of type `resource` called `name`, exactly, by "*" or by prefix."""
         if resource is not self.resource:
             return False
         if not self.is_prefix:
@@ -82,19 +82,23 @@ class Grant(Record, frozen=True, order=True):
         return name.startswith(self.name)
 
     def applies_to(self, operation: Operation) -> bool:
-        """Return whether the grant is about this operation. Only an allowing grant extends to implied operations."""
+        """Return whether this ACL entry covers `operation`.
+
+        As in Kafka, an entry that allows an operation also covers those that it implies, as READ implies DESCRIBE. One that
+        denies does not.
+        """
         if self.operation in (operation, Operation.ALL):
             return True
         return not self.is_deny and self.operation in _IMPLIED_BY.get(operation, ())
 
 
 def user_subject(name: str) -> str:
-    """Return the subject under which a user's own grants are stored."""
+    """Return "user:NAME", the string by which an ACL entry refers to the user `name`."""
     return f"user:{name}"
 
 
 def role_subject(name: str) -> str:
-    """Return the subject under which a role's grants are stored."""
+    """Return "role:NAME", the string by which an ACL entry refers to the role `name`."""
     return f"role:{name}"
 
 

@@ -1,4 +1,4 @@
-"""Join tokens: their text, and their part of the users state machine.
+"""Join tokens, which admit a machine to a secured cluster: their text format, and the log commands that manage them.
 
 A token is the fingerprint of the cluster's CA and a random secret. The fingerprint lets the joining machine recognise the
 cluster, and the secret admits the machine. The log holds only the secret's hash.
@@ -28,7 +28,11 @@ _TEXT: Final = re.compile(TOKEN_PREFIX + r"([0-9a-f]{64})-([0-9a-f]{32})")
 
 
 class JoinToken(NamedTuple):
-    """A token as the joining machine has it: the SHA-256 of the CA's certificate, and the secret, both in hexadecimal."""
+    """A parsed join token, with which a machine joins a secured cluster.
+
+    `fingerprint`, the SHA-256 of the CA's certificate, identifies the cluster, and `secret` admits the machine. Both are
+    hexadecimal.
+    """
 
     fingerprint: str
     secret: str
@@ -38,12 +42,15 @@ class JoinToken(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The token as one word, including its secret."""
+        """The join token as the string that an operator copies to the joining machine. It includes the secret."""
         return f"{TOKEN_PREFIX}{self.fingerprint}-{self.secret}"
 
 
 def parse_token(text: str) -> JoinToken:
-    """Split a token's text. Raises ConfigError, which never quotes the text."""
+    """Parse the text of a join token into the CA's fingerprint and the secret.
+
+    Raises ConfigError if it is malformed. The message does not quote the text, because that holds a secret.
+    """
     match = _TEXT.fullmatch(text.strip())
     if match is None:
         raise ConfigError(f"the join token is malformed: copy all {len(JoinToken('0' * 64, '0' * 32).text)} characters of it")
@@ -51,11 +58,12 @@ def parse_token(text: str) -> JoinToken:
 
 
 class IssuedToken(Record, frozen=True):
-    """A token as the cluster has it. `authority` is the fingerprint of the CA that signed certificates when it was issued.
+    """The cluster's stored record of a join token, a single-use secret that admits one machine.
 
-    If `replaces` is not 0, the machine takes the place of that node, which joined at the slot `replaces_joined`. With
-    `accepts_loss`, it may do so although that node has the last copy of some data. Once the token is used, `claim` is the hash of
-    the machine's claim, and `address` is the machine's peer address.
+    `authority` is the fingerprint of the CA that signed certificates when the token was issued. If `replaces` is not 0, the
+    machine takes the place of the node with that id, which joined at the log position `replaces_joined`. With `accepts_loss`, it
+    may do so although that node has the last copy of some data. Once the token is used, `claim` is the hash of a random value
+    that identifies the machine, and `address` is the machine's peer address.
     """
 
     sha256: bytes
@@ -81,7 +89,7 @@ class IssuedToken(Record, frozen=True):
 
 
 class IssueToken(Command, frozen=True, tag=20):
-    """Adds a join token, and returns when it expires, in milliseconds since 1970."""
+    """Log command that adds a join token, which admits one machine to the cluster. Its result is the expiry in ms since 1970."""
 
     sha256: bytes
     authority: str
@@ -92,7 +100,7 @@ class IssueToken(Command, frozen=True, tag=20):
 
 
 class ClaimToken(Command, frozen=True, tag=21):
-    """The command that uses up a join token, by binding it to the joining machine at the peer address `address`.
+    """Log command that uses up a join token, by binding it to the joining machine at the peer address `address`.
 
     `claim` is the hash of a random value that only this machine knows, with which it can repeat an interrupted join.
     """
@@ -103,11 +111,11 @@ class ClaimToken(Command, frozen=True, tag=21):
 
 
 class RevokeTokens(Command, frozen=True, tag=22):
-    """Makes all join tokens expire, and returns how many of them were still unused."""
+    """Log command that expires all join tokens, so that no machine can join with them. Its result is how many were unused."""
 
 
 class JoinTokens:
-    """The table of join tokens by the hash of their secret, and the handlers of the commands that change it."""
+    """The part of the replicated state that stores join tokens, and applies the log commands that issue, use and revoke them."""
 
     def __init__(self) -> None:
         self.table: Table[bytes, IssuedToken] = Table(IssuedToken, lambda token: token.sha256)

@@ -1,4 +1,4 @@
-"""The librdkafka settings for a profile."""
+"""Builds the librdkafka settings with which a Kafka client uses TLS and authenticates to a secured cluster."""
 
 from __future__ import annotations
 

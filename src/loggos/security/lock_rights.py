@@ -1,6 +1,6 @@
-"""The right to use a lock's fencing token with Kafka or WebHDFS.
+"""Checks whether a user may fence Kafka or WebHDFS writes with a ZooKeeper lock's fencing token.
 
-A token is a zxid, which is easy to guess, so knowing it proves nothing.
+The token is a zxid, which is easy to guess, so the user also needs the right to take that lock.
 """
 
 from __future__ import annotations

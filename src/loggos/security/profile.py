@@ -29,7 +29,7 @@ _HINT: Final = "`loggos user add` writes a profile"
 
 
 class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How one user reaches a secured cluster. `ca` holds the trusted certificates as PEM."""
+    """A client's settings for a secured cluster: the addresses, a user's name and secret, and the trusted CAs (`ca`) as PEM."""
 
     cluster: tuple[str, ...]
     consoles: tuple[str, ...]
@@ -73,7 +73,10 @@ def load_profile(path: Path | str) -> Profile:
 
 
 def find_profile(profile: Profile | Path | str | None = None) -> Profile | None:
-    """Return the given profile, or the one in the given file, or else the one that $LOGGOS_PROFILE names, or None."""
+    """Return the client settings for a secured cluster: `profile` itself, or those in the file at the path `profile`.
+
+    Without an argument, read the file that $LOGGOS_PROFILE names, or return None if that is not set.
+    """
     if isinstance(profile, Profile):
         return profile
     path = profile or os.environ.get(PROFILE_VARIABLE)

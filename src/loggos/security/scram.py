@@ -32,13 +32,14 @@ _CLIENT_FINAL: Final = re.compile(
 
 
 class ScramError(ClientError):
-    """A client's SCRAM message is not acceptable. The text depends neither on the secret nor on whether the user exists."""
+    """Raised when a client's SCRAM message is malformed or unsupported. Its text reveals nothing about users or their secrets."""
 
 
 class ScramExchange:
-    """One SCRAM exchange, from the client's first message on. Call `challenge`, then `read_proof`, then `server_final`.
+    """The server's side of one SCRAM authentication. Call `challenge`, then `read_proof`, `is_proven` and `server_final`.
 
-    `algorithm` is hashlib's name of the hash function. Raises ScramError if `client_first` is not acceptable.
+    `algorithm` is hashlib's name of the hash function. Raises ScramError if `client_first`, the client's first message, is
+    malformed or requests an unsupported feature.
     """
 
     def __init__(self, algorithm: str, client_first: bytes) -> None:

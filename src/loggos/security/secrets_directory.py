@@ -28,7 +28,10 @@ _HINT: Final = "copy the secrets directory from another node of the cluster"
 
 
 class SecretsDirectory:
-    """Reads and writes a node's secrets directory. Its methods raise ConfigError if the directory is not usable."""
+    """Reads and writes the directory in which a node keeps the cluster's CA certificates and keys.
+
+    Its methods raise ConfigError if a file there is damaged, or cannot be read or written.
+    """
 
     def __init__(self, path: Path | str) -> None:
         self.path = Path(path)
@@ -76,18 +79,18 @@ class SecretsDirectory:
         return "".join(authority.certificate for authority in self.authorities())
 
     def keys(self, purpose: str) -> list[bytes]:
-        """Return one key per trusted CA for a purpose, such as signing tokens. All nodes derive the same keys.
+        """Return secret keys for `purpose`, such as signing tokens: one per trusted CA, and the same on all nodes.
 
         They are derived from the CAs' private keys, so rotating the CA also replaces every key that a removed node knows.
         """
         return [hmac.digest(authority.key.encode(), purpose.encode(), "sha256") for authority in self.authorities()]
 
     def is_enforced(self) -> bool:
-        """Return whether this node has ever enforced security."""
+        """Return whether a marker file in this directory makes the node require TLS and authentication on every connection."""
         return (self.path / ENFORCED).exists()
 
     def set_enforced(self) -> None:
-        """Record durably that this node enforces security."""
+        """Write the marker file that makes this node require TLS and authentication on every connection, permanently."""
         if not self.is_enforced():
             self.write(ENFORCED, b"This node requires TLS and a user on every connection.\n")
 

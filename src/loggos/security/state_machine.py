@@ -1,6 +1,7 @@
-"""The state machine of users, their credentials and roles, the grants, and the switch that enforces security.
+"""The replicated state machine that stores users, their credentials, roles and ACLs, and whether authentication is required.
 
-Commands carry only verifiers, so no secret reaches the log (safety rule 38). A role exists by being named.
+Log commands carry only hashes of secrets, so no secret reaches the log (safety rule 38). Roles are not created separately: a role
+exists as soon as a user or an ACL entry names it.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _ENFORCED: Final = "enforced"
 
 
 class User(Record, frozen=True):
-    """A user. It has several credentials while its secret is being rotated."""
+    """The stored record of a user account: its name, roles and hashed secrets, of which it has several during a rotation."""
 
     name: str
     roles: tuple[str, ...] = ()
@@ -40,13 +41,13 @@ class User(Record, frozen=True):
 
 
 class Switch(Record, frozen=True):
-    """A cluster-wide security setting that is on."""
+    """A stored record whose presence turns on the cluster-wide security setting `name`, such as mandatory authentication."""
 
     name: str
 
 
 class AddUser(Command, frozen=True, tag=1):
-    """Adds a user with one credential."""
+    """Log command that creates a user with the given roles and one hashed secret."""
 
     name: str
     roles: tuple[str, ...]
@@ -54,13 +55,13 @@ class AddUser(Command, frozen=True, tag=1):
 
 
 class RemoveUser(Command, frozen=True, tag=2):
-    """Removes a user and its own grants, so that a later user of that name does not inherit them."""
+    """Log command that removes a user and its ACL entries, so that a later user of that name does not inherit them."""
 
     name: str
 
 
 class RotateSecret(Command, frozen=True, tag=3):
-    """Gives a user another credential. Without `keep_old`, it replaces all others."""
+    """Log command that gives a user another secret. The user's earlier secrets stay valid only with `keep_old`."""
 
     name: str
     credential: Credential
@@ -68,30 +69,31 @@ class RotateSecret(Command, frozen=True, tag=3):
 
 
 class RetireSecrets(Command, frozen=True, tag=4):
-    """Removes all credentials of a user except the latest."""
+    """Log command that finishes the rotation of a user's secret, by removing all of the user's secrets except the latest."""
 
     name: str
 
 
 class SetRoles(Command, frozen=True, tag=5):
-    """Replaces a user's roles."""
+    """Log command that replaces the roles of the user `name` with `roles`."""
 
     name: str
     roles: tuple[str, ...]
 
 
 class ChangeGrants(Command, frozen=True, tag=6):
-    """Removes and adds grants, and returns how many that changed."""
+    """Log command that adds and removes ACL entries. Its result is the number of entries that were actually added or removed."""
 
     add: tuple[Grant, ...] = ()
     remove: tuple[Grant, ...] = ()
 
 
 class AlterScram(Command, frozen=True, tag=7):
-    """Sets and deletes a user's verifiers by SASL mechanism, for Kafka's AlterUserScramCredentials. It creates a missing user.
+    """Log command for Kafka's AlterUserScramCredentials, which sets and deletes a user's SCRAM verifiers.
 
-    Every secret that has such a verifier is removed as a whole, so that a changed password does not leave the old one valid for
-    other ways of signing in. `is_delegated` means that no administrator asks, which limits the command to Kafka-only users.
+    A missing user is created. Every secret that has a verifier for an affected mechanism is removed as a whole, so that a changed
+    password does not leave the old one valid for other ways of signing in. `is_delegated` means that the requester is not an
+    administrator, and may therefore change only users that have no rights outside Kafka.
     """
 
     name: str
@@ -101,11 +103,11 @@ class AlterScram(Command, frozen=True, tag=7):
 
 
 class Enforce(Command, frozen=True, tag=8):
-    """Makes all nodes require TLS and a user, permanently."""
+    """Log command that makes all nodes require TLS and authentication on every connection, permanently."""
 
 
 class UsersStateMachine(TableStateMachine):
-    """The users by name, the grants, whether security is enforced, and the join tokens."""
+    """The replicated state machine that stores users, ACLs, tokens for joining nodes, and whether clients must authenticate."""
 
     ID = USERS
     LEVEL = 5
@@ -134,11 +136,14 @@ class UsersStateMachine(TableStateMachine):
 
     @property
     def is_enforced(self) -> bool:
-        """Whether `loggos secure enforce` was run."""
+        """Whether the cluster requires TLS and authentication on every connection, as it does after `loggos secure enforce`."""
         return _ENFORCED in self.switches
 
     def principal(self, name: str, credential: int, host: str) -> Principal | None:
-        """Return the current rights of a user who connects from `host`, or None if the user or that credential is gone."""
+        """Return the roles and ACL entries that apply to the user `name` when it connects from `host`, as a `Principal`.
+
+        `credential` is the id of the secret with which it signed in. Return None if the user or that secret has been removed.
+        """
         user = self.users.get(name)
         if user is None or not any(each.id == credential for each in user.credentials):
             return None
@@ -149,7 +154,11 @@ class UsersStateMachine(TableStateMachine):
         return Principal(name, user.roles, grants, credential)
 
     def is_kafka_only(self, name: str) -> bool:
-        """Return whether a user, existing or not, has no role, no generated secret, and no grant on znodes or files."""
+        """Return whether the user `name` is confined to Kafka, so that a non-administrator may be allowed to change its password.
+
+        That is so if it has no role, no secret that the cluster generated, and no ACL entry of its own on znodes or files, or if
+        it does not exist.
+        """
         user = self.users.get(name) or User(name)
         has_path_grants = any(grant.resource in PATH_TYPES for grant in self._by_subject.of(user_subject(name)))
         return not (user.roles or has_path_grants or any(credential.sha256 for credential in user.credentials))

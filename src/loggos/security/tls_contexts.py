@@ -41,9 +41,10 @@ class ContextSet(NamedTuple):
 
 
 class OperatorCertificate:
-    """An operator's own certificate for the client ports, from PEM files. `key` and `ca` may be "".
+    """Loads a TLS certificate that the operator supplies for the client ports from PEM files, and reloads it when they change.
 
-    Raises ConfigError if the files are not usable at first. Later, the last usable ones stay in service.
+    `key` and `ca` may be "". The constructor raises ConfigError if the files cannot be loaded. If a reload fails, the previous
+    certificate stays in use.
     """
 
     def __init__(self, certificate: str, key: str, ca: str, wall_s: Callable[[], float]) -> None:
@@ -94,10 +95,11 @@ class OperatorCertificate:
 
 
 class NodeContexts:
-    """Keeps a node's TLS contexts current.
+    """Provides a node's TLS contexts, and rebuilds them when its certificate needs renewal or the trusted CAs change.
 
-    `hosts` are the names and addresses for its certificate. `wall_s` returns the time in seconds since 1970. `on_distrust` is
-    called when a CA has stopped being trusted. Raises ConfigError if the secrets are not usable at first.
+    `hosts` are the names and addresses for the certificate. `wall_s` returns the time in seconds since 1970. `on_distrust` is
+    called when a CA has stopped being trusted. The constructor raises ConfigError if it cannot issue a certificate from
+    `secrets`.
     """
 
     def __init__(
@@ -118,7 +120,7 @@ class NodeContexts:
         self._issue(secrets.authorities())
 
     def current(self) -> ContextSet:
-        """Return the contexts for a connection that is opened at this moment."""
+        """Return the node's TLS contexts, after reissuing its certificate if that is old or the trusted CAs have changed."""
         authorities = self._secrets.authorities()
         is_fresh = -_CLOCK_STEP_S < self._wall_s() - self._issued_s < RENEW_AFTER_S
         if not is_fresh or authorities != self._authorities:
@@ -138,11 +140,18 @@ class NodeContexts:
         return self._authorities
 
     def client_bundle(self) -> str:
-        """Return the certificates that a client must trust as PEM: the cluster's CAs, and that of the operator's certificate."""
+        """Return the CA certificates that a client must trust, as PEM.
+
+        These are the cluster's own CAs and, if the operator has supplied a certificate for the client ports, its CA.
+        """
         return "".join(authority.certificate for authority in self.trusted()) + (self._operator.ca if self._operator else "")
 
     def _choose_by_name(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
-        """Show the cluster's certificate to our own clients and to joining nodes, and the operator's to all others."""
+        """Select the server certificate by the `name` that a client requests through SNI.
+
+        Loggos's own clients and joining nodes request a fixed name, and get the certificate from the cluster's CA. All others get
+        the certificate that the operator supplied.
+        """
         if name == CLUSTER_SERVER_NAME:
             connection.context = self._contexts.for_clients
 

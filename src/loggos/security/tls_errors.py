@@ -1,4 +1,4 @@
-"""The words in which our clients explain why they cannot use a secured cluster."""
+"""The error messages with which Loggos's clients explain why a connection to a secured cluster failed, and how to fix it."""
 
 from __future__ import annotations
 

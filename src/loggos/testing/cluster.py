@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ClusterFailure(LoggosError):
-    """A test cluster could not carry out a request. The message gives the reason."""
+    """Raised when a test cluster fails to start or to carry out a command, such as killing a node. The message says why."""
 
 
 class Server:

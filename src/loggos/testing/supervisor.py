@@ -39,7 +39,7 @@ STATUS_TIMEOUT_S: Final = 1.0
 
 
 class UnsyncedSystemCalls(SystemCalls):
-    """System calls that skip syncing, so that data is durable only while the operating system runs."""
+    """The file system calls of a test node. They skip fsync for speed, so data survives a killed process but not a power loss."""
 
     has_write_sync = False
 
@@ -71,7 +71,7 @@ class ClusterEnvironment(HostEnvironment):
 
 
 class ClusterCommandError(LoggosError):
-    """A command to a test cluster cannot be carried out."""
+    """Raised in the parent process of a test cluster's nodes when it cannot carry out a command, such as killing a node."""
 
 
 class ClusterSupervisor:
@@ -250,7 +250,10 @@ def leader_and_ballot_of(config: NodeConfig) -> tuple[int, int]:
 
 
 def reserve_ports(nodes: int) -> tuple[socket.socket, int]:
-    """Reserve a free block of ports. Return a socket that holds the reservation while it is open, and the block's first port."""
+    """Reserve a range of free ports for a test cluster of `nodes` nodes.
+
+    Return a socket that keeps other test clusters out of the range while it is open, and the first port of the range.
+    """
     first = os.getpid() % len(BLOCKS)
     for base in (*BLOCKS[first:], *BLOCKS[:first]):
         guard = socket.socket()

@@ -69,7 +69,10 @@ class Driver(Protocol):
         ...
 
     async def wait_connected(self, deadline_s: float | None) -> bool:
-        """Wait until connected. Return False if the deadline passes first. Raises ConnectError if the session is unusable."""
+        """Wait until the session is connected to a server. Return False if the deadline passes first.
+
+        Raises ConnectError if the session is closed, or belongs to another process or event loop.
+        """
         ...
 
     async def run_blocking(self, function: Callable[[], T]) -> T:

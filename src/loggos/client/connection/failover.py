@@ -79,7 +79,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         self._command_timeout.seconds = max(self.timeout_s * PROBE_SHARE, _PROBE_S_MIN)
 
     def disconnect(self) -> None:
-        """Shut down the connection, and make kazoo skip this server once when it reconnects."""
+        """Shut down the socket to the current server, for example because it hangs. kazoo skips it once when it reconnects."""
         connection = self._socket
         try:
             self._hung_address = connection.getpeername()[:2]
@@ -109,7 +109,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         return self._secured(super().create_connection(*args, **options), options["timeout"])
 
     def _secured(self, connection: socket.socket, timeout_s: float | None) -> socket.socket:
-        """Return the connection, with TLS if the client has a profile."""
+        """Return the socket `connection` after a TLS handshake if the cluster is secured, and otherwise unchanged."""
         if self._start_tls is None:
             return connection
         connection.settimeout(timeout_s)
@@ -136,7 +136,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         return ready
 
     def dispatch_callback(self, callback: Any) -> None:
-        """Queue a watcher for kazoo's callback thread, or call it at once if it is decorated with `inline_watcher`."""
+        """Queue a watcher for kazoo's callback thread, or call it directly if it is decorated with `inline_watcher`."""
         if getattr(callback.func, inline_watcher.__name__, False):
             callback.func(*callback.args)
         else:

@@ -18,7 +18,7 @@ CONFIRM_SHARE = 1 / 6  # of the session timeout: the heartbeat interval
 
 
 class HeldNode(Protocol):
-    """A held lock, whose znode at `path` is read periodically to verify that the lock is still held."""
+    """The interface that the session heartbeat needs from a held lock, in order to verify that the lock's znode still exists."""
 
     @property
     def path(self) -> str:
@@ -43,9 +43,10 @@ class SessionHeartbeat:
         self._confirmations = ((-1, 0.0), (-1, 0.0))
 
     def tick(self, time_s: float, node: HeldNode) -> float:
-        """If a liveness check is due at `time_s`, send `sync` and `exists` for `node`, a held lock.
+        """Send a heartbeat for the held lock `node` if the session's last confirmed heartbeat is too old at the time `time_s`.
 
-        If a check is still unanswered, test whether the server has hung instead. Return the seconds until the next call is due.
+        A heartbeat is a `sync` and an `exists`, and the age limit is a fraction of the session timeout. If one is still
+        unanswered, test whether the server has hung instead. Return the number of seconds after which to call this again.
         """
         session = self._session
         if self._sent_s is None:

@@ -20,7 +20,7 @@ _THREAD_POOL_MODULES = ("concurrent.futures.thread", "anyio._backends._asyncio",
 def current_caller() -> Caller:
     """Return what identifies the caller as a lock owner: the current thread or, in a thread pool, the current job.
 
-    A job is represented by its outermost stack frame.
+    A pool's thread runs unrelated jobs, so it cannot be the owner. A job is represented by its outermost stack frame.
     """
     thread = threading.current_thread()
     if thread is threading.main_thread():

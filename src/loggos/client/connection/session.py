@@ -120,7 +120,7 @@ class ClientSession:
             raise
 
     def confirm_sign_in(self) -> None:
-        """Wait until the server has accepted the profile's user, if there is a profile. Raises ConnectError otherwise."""
+        """On a secured cluster, wait until the server has accepted this client's credentials, or else raise ConnectError."""
         if self.profile is not None:
             read_listeners_znode(self.client, self.profile.user, max(self.operation_timeout_s, _SIGN_IN_S))
 
@@ -220,7 +220,10 @@ class ClientSession:
             raise ConnectError("this connection is closed: call loggos.connect() to open another")
 
     def wait_connected(self, deadline_s: float | None) -> bool:
-        """Wait until connected. Return False if the deadline passes first. Raises ConnectError if the session is unusable."""
+        """Wait until the session is connected to a server. Return False if the deadline passes first.
+
+        Raises ConnectError if the session is closed or was inherited through a fork.
+        """
         self.check_usable()  # first, because after a fork the lock may be held by a thread that does not exist
         with self.changed:
             while not self.connected:
@@ -250,7 +253,7 @@ class ClientSession:
         return self._logger.servers.partition("/")[0]
 
     def kafka_address(self) -> str:
-        """Return the Kafka address that the server reports through `conf` or a znode, or "" if it reports none."""
+        """Return the Kafka bootstrap address of the connected Loggos server, or "" if the server reports none."""
         self.check_usable()
         try:
             lines = self._configuration().splitlines()
@@ -259,7 +262,10 @@ class ClientSession:
         return next((line.removeprefix("kafka=") for line in lines if line.startswith("kafka=")), "")
 
     def _configuration(self) -> str:
-        """Return the response to the four-letter word `conf`. A secured cluster refuses it, and has the lines in a znode."""
+        """Return the server's configuration as `key=value` lines: its response to the four-letter word `conf`.
+
+        A secured cluster refuses `conf`, so there the lines are read from a znode.
+        """
         if self.profile is not None:
             return read_listeners_znode(self.client, self.profile.user, self.operation_timeout_s)
         text = str(self.client.command(b"conf"))
@@ -269,9 +275,9 @@ class ClientSession:
         return text
 
     def supports_containers(self) -> bool:
-        """Return whether the server supports container nodes.
+        """Return whether the server supports container znodes, judging by its version number.
 
-        The version decides, because ZooKeeper before 3.5 never replies to a request that creates one.
+        Trying to create one is no test, because ZooKeeper before 3.5 never replies to such a request.
         """
         if self.has_containers is None:
             try:

@@ -1,4 +1,4 @@
-"""What a ZooKeeper session needs on a secured cluster: the result of its sign-in, and the reason why it cannot connect."""
+"""Helpers that check whether a secured cluster has accepted a ZooKeeper client's credentials, and whether a port requires TLS."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ _PROBE_TIMEOUT_S: Final = 1.0
 
 
 def read_listeners_znode(client: KazooClient, user: str, timeout_s: float) -> str:
-    """Return the `key=value` lines that list the connected node's listeners. A secured node serves them only after a sign-in.
+    """Return the addresses on which the connected server listens, as `key=value` lines that are read from a special znode.
 
-    kazoo does not wait for the result of a sign-in, so this request also reveals it. Raises ConnectError.
+    Only an authenticated client may read it. kazoo does not wait for the result of authentication, so this read also shows
+    whether `user` was accepted. Raises ConnectError if the user was rejected or the read fails.
     """
     result = client.handler.async_result()
     try:

@@ -68,10 +68,11 @@ class Response:
 
 
 class ConnectionPool:
-    """Keeps idle connections by origin, which has the form "http://host:port".
+    """A pool of idle HTTP connections for reuse, by origin ("http://host:port").
 
-    With a profile, every request carries its credentials. Every connection then uses TLS, whatever the origin's scheme, and the
-    server must have a certificate from the profile's CA. So not even a redirect can send the secret elsewhere.
+    With a `profile`, which holds a user's credentials for a secured cluster, every request carries those credentials. Every
+    connection then uses TLS, whatever the origin's scheme, and the server must have a certificate from the profile's CA. So not
+    even a redirect can send the secret elsewhere.
     """
 
     def __init__(self, profile: Profile | None = None) -> None:
@@ -146,7 +147,7 @@ def _connect(origin: str, timeout_s: float, cluster_context: ssl.SSLContext | No
 
 
 def describe_failure(error: OSError, *, is_secured: bool) -> str:
-    """Return why connecting to a node failed."""
+    """Return a message that explains the connection `error`. With `is_secured`, it also says how to fix a TLS failure."""
     if not is_secured:
         return str(error.strerror or error)
     from loggos.client.admin_api import describe_connect_error

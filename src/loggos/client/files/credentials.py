@@ -1,4 +1,7 @@
-"""Chooses the profile with which a file system signs in, and pickles it without the secret where a file can supply that."""
+"""Selects the profile (a user's credentials for a secured cluster) that a file system client uses.
+
+A profile that came from a file is pickled as that file's path, which keeps the secret out of the pickle.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ PROFILE_VARIABLE: Final = "LOGGOS_PROFILE"
 
 @dataclass(frozen=True, slots=True)
 class ProfileFile:
-    """A profile together with the absolute path of its file. A pickle of it holds only the path and the user's name."""
+    """A user's credentials for a secured cluster (`profile`), with the absolute path of the file from which they were read.
+
+    A pickle of it holds only the path and the user's name, so that the secret is not sent to other processes.
+    """
 
     profile: Profile
     path: str

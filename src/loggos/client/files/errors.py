@@ -40,7 +40,7 @@ _RETRIABLE: Final = ("RetriableException", "StandbyException", "RecoveryInProgre
 
 
 class RetriableError(Exception):
-    """The request had no effect, and may succeed later or on another node. This exception never reaches the user."""
+    """An internal exception for a WebHDFS request that had no effect, and that can be retried later or on another server."""
 
 
 class UnencodableName(ClientError, OSError):

@@ -330,7 +330,10 @@ class CompressingWriter(_Output):
         return len(view)
 
     def flush(self) -> None:
-        """Flush the compressor and the file, if the file is open for appending."""
+        """In append mode, flush the compressor and the file, so that readers see the data written so far.
+
+        In other modes this does nothing, because the file becomes visible only when it is closed.
+        """
         if isinstance(self._file, Appender) and not self._file.closed:
             self._compressor.flush()
             self._file.flush()

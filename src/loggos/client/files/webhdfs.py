@@ -77,9 +77,9 @@ class WebHdfs:
             return None
 
     def versioned_status(self, path: str) -> FileStatus:
-        """Return a file's FileStatus, which `read` uses to detect that the file was replaced or truncated meanwhile.
+        """Return a file's FileStatus, with which a later `read` can detect that the file was replaced or truncated meanwhile.
 
-        Loggos adds how often the file was truncated. Apache HDFS returns the plain status.
+        For that purpose a Loggos server includes a count of the file's truncations. Apache HDFS does not.
         """
         return self.status(path, truncations=True)
 

@@ -210,7 +210,7 @@ class BaseHeld:
     # --- confirmation -----------------------------------------------------------------------------------------------------------
 
     def run_due_checks(self, time_s: float) -> float | None:
-        """Internal: check at the time `time_s` whether the lock is lost, renew its watches, and send a heartbeat if one is due.
+        """Internal: check at the time `time_s` whether the lock is lost, renew its watches, and send the periodic heartbeat.
 
         The lock monitoring thread calls this. Return the time of the next call, or None once the lock is released or lost.
         """

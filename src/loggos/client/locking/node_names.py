@@ -129,9 +129,10 @@ def in_order(names: Iterable[str]) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class ForeignNode:
-    """A znode under a lock's path from a lock library that ignores our znodes, so that both clients could hold the lock.
+    """Describes a znode that an incompatible lock library has created under a lock's path.
 
-    `origin` and `advice` are parts of the error message.
+    That library ignores this client's znodes, so both clients could hold the lock. For the error message, `origin` says which
+    library it is, and `advice` says what to do.
     """
 
     name: str
@@ -159,7 +160,7 @@ class SuspectNode(ForeignNode):
 
 
 def is_session_owner(owner: int) -> bool:
-    """Return whether an `ephemeralOwner` is a session id. Container and TTL nodes also use that field."""
+    """Return whether `owner`, a znode's `ephemeralOwner`, is a session id, and not 0 or the mark of a container or TTL znode."""
     return owner not in (0, -1 << 63) and owner >> 56 != -1
 
 
@@ -183,9 +184,10 @@ def incompatible_nodes(names: Collection[str], ours: NodeNaming) -> list[Foreign
 
 
 def suspect_nodes(names: Iterable[str]) -> list[SuspectNode]:
-    """Return the children of a lock's path that may belong to an incompatible lock library, which the caller must verify.
+    """Return the znodes among `names`, a lock's children, whose names suggest an incompatible lock library but do not prove it.
 
-    These are one sequential znode per unknown name prefix, and one znode whose name is a bare GUID, as kazoo's Semaphore creates.
+    The caller checks each with a request, so only one of each kind is returned: one sequential znode per unknown name prefix, and
+    one znode whose name is a bare GUID, as kazoo's Semaphore creates.
     """
     numbered: dict[str, SuspectNode] = {}
     unnumbered: dict[str, SuspectNode] = {}

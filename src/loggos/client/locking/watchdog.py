@@ -1,9 +1,9 @@
-"""The lock watchdog: one thread per session that monitors held locks and removes abandoned lock nodes.
+"""The lock watchdog: one thread per session that monitors held locks and removes abandoned lock znodes.
 
 It sends the heartbeats that verify the locks (connection/lock_heartbeat.py), and declares a lock lost when no server has
-confirmed it in time, including after this process was suspended. Each lock is checked only when it is due, so thousands of locks
-cost little. A node that could not be deleted is deleted as soon as the connection allows. User callbacks such as `on_lost` run on
-this thread, one at a time, and may use the connection.
+confirmed it for two thirds of the session timeout, including after this process was suspended. Each lock has its own time for the
+next check, so thousands of locks cost little. A znode that could not be deleted is deleted as soon as the connection allows. User
+callbacks such as `on_lost` run on this thread, one at a time, and may use the connection.
 
 This module does not depend on what a lock protects.
 """
@@ -93,9 +93,10 @@ class LockWatchdog:
             self._wake()
 
     def remove_node(self, parent: str, guid: str, path: str | None) -> Any:
-        """Delete a lock node now if connected and its `path` is known, and otherwise as soon as possible.
+        """Start deleting the lock znode `path`, and return kazoo's pending result.
 
-        Return kazoo's pending result, or None if the deletion was deferred.
+        If the client is disconnected or `path` is None, return None instead. The znode is then deleted in the background, where
+        it is found as the child of `parent` whose name starts with `guid`.
         """
         if path is None or not self.session.connected:
             self.remove_later(parent, guid)

@@ -21,11 +21,11 @@ _KEEP_FOREVER: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "reten
 
 
 class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
-    """Records that a partition's records before the source offset `source` were mirrored to before the target offset `target`.
+    """A stored record of how far the mirroring of one partition has got, from which an interrupted mirror resumes.
 
-    `source_id` and `target_id` are the topic ids. `is_first` voids the partition's earlier checkpoints. `complete_ms` is a time
-    at which the source had no further committed record, or 0. Release 0.1 writes only the first four fields, and ignores the
-    others.
+    The records before the source offset `source` were copied to before the target offset `target`. `source_id` and `target_id`
+    are the topic ids. `is_first` voids the partition's earlier checkpoints. `complete_ms` is a time at which the source had no
+    further committed record, or 0. Release 0.1 writes only the first four fields, and ignores the others.
     """
 
     topic: str

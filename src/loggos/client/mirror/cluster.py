@@ -102,7 +102,7 @@ class MirrorCluster:
         return self._admin
 
     def reconnect(self) -> None:
-        """Replace the Kafka admin client with a fresh one, which may also connect to the brokers discovered so far."""
+        """Replace the Kafka admin client with a fresh one, whose bootstrap servers also include the brokers discovered so far."""
         self._admin.__exit__(None, None, None)
         self._admin = Kafka(",".join([self.servers, *self._known_brokers]), profile=self._admin.profile)
         self._connected_s = self._clock()
@@ -131,7 +131,7 @@ class MirrorCluster:
                 return result
 
     def commit_offsets(self, group: str, offsets: Mapping[tuple[str, int], int]) -> None:
-        """Commit offsets for a group without members."""
+        """Commit `offsets`, given by (topic, partition), for the consumer group `group`, which must have no members."""
         self._retry(lambda: kafka_admin.commit_offsets(self.admin, group, offsets))
 
     def _metadata(self, name: str) -> Any:

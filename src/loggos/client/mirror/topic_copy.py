@@ -152,9 +152,9 @@ class TopicCopy:
 
 
 def _batches(chunks: Iterable[list[Any]]) -> Iterator[list[Any]]:
-    """Join lists of polled records into larger lists, each of which is written in one Kafka transaction.
+    """Join `chunks`, lists of polled Kafka records, into larger batches, each of which the mirror writes in one transaction.
 
-    An empty list means that the source has no record ready, and ends the current transaction's list early.
+    An empty chunk means that a poll of the source returned nothing, and ends the current batch early.
     """
     batch: list[Any] = []
     size = 0

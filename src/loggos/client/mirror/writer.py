@@ -46,7 +46,7 @@ class MirrorWriter:
                 self._producer.abort_transaction(TIMEOUT_S)
 
     def begin(self, records: Sequence[Any], timestamps: Sequence[int]) -> dict[int, list[int]]:
-        """Begin a transaction with these records, and return their target offsets by partition."""
+        """Begin a Kafka transaction, and write `records` to the target topic in it. Return their offsets there, by partition."""
         offsets: dict[int, list[int]] = defaultdict(list)
         errors: list[Any] = []
 

@@ -161,6 +161,6 @@ def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> Non
 
 
 async def wait_for_free_space(lock: BaseLock, error: NotReadOnlyCallError) -> None:
-    """Log that the servers rejected this election candidate because their disks are full, and pause before the next try."""
+    """Log that this client cannot join an election because the servers' disks are full, and sleep before the next try."""
     _LOGGER.warning("cannot join the election at %s, retrying: %s", lock.path, error)
     await lock.wait_for_state_change(now_s() + FOLLOW_RETRY_S)

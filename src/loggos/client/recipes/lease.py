@@ -20,7 +20,7 @@ from loggos.client.locking.context import RecipeContext
 
 
 class _LeaseRecord(msgspec.Struct):
-    """The data of a lease's znode. The lease starts at the znode's mtime."""
+    """The JSON data of a time-limited lease's znode: its `holder`, and its duration in `seconds` from the znode's mtime."""
 
     holder: str
     seconds: float

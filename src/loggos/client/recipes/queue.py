@@ -51,7 +51,7 @@ _TAKEN: Final = NodeNaming("a consumer of a queue", "", (), is_lock_queue=False)
 
 
 class QueueEmpty(LoggosError, queue.Empty):
-    """No entry became available before the timeout. This is also a `queue.Empty`."""
+    """Raised when `Queue.get` finds no entry to claim before its timeout. This is also a `queue.Empty`."""
 
 
 class BaseQueue(Generic[T]):

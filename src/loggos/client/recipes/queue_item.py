@@ -76,7 +76,10 @@ class BaseItem(BaseHeld, Generic[T]):
 
 
 class _BaseFinishTransaction(BaseGuardedTransaction):
-    """A multi that also deletes a queue entry, and that applies only while this consumer's claim on the entry is valid."""
+    """The base class of the ZooKeeper transactions that apply a consumer's writes and atomically remove its work queue entry.
+
+    Such a transaction fails if the consumer has lost its claim on the entry.
+    """
 
     def __init__(self, driver: Driver, held: BaseHeld, entry: str, on_finished: Callable[[], object]) -> None:
         super().__init__(driver, held)

@@ -1,4 +1,4 @@
-"""The outcome of one record that was handed to a producer."""
+"""Tracks the outcome of sending one Kafka record, so that a thread or task can wait for the broker's acknowledgement."""
 
 from __future__ import annotations
 

@@ -24,11 +24,11 @@ _PASSIVE: Final = {"allow.auto.create.topics": False, "topic.metadata.refresh.in
 
 
 class LookupTimeout(TopicError):
-    """No Kafka broker answered a request for a topic's metadata in time."""
+    """Raised when no Kafka broker answers a request for a topic's metadata before the timeout."""
 
 
 class TopicState(NamedTuple):
-    """A topic's id and its number of partitions."""
+    """The result of a Kafka metadata lookup: a topic's id and its number of partitions."""
 
     id: str
     partitions: int

@@ -169,7 +169,10 @@ class TopicReader(Generic[T]):
         return False
 
     def _is_awaiting_first_fetch(self) -> bool:
-        """Return whether the consumer still awaits its assignment or its first fetch from a partition, for at most 15 s."""
+        """Return whether the Kafka consumer has yet to receive its partition assignment, or to fetch from an assigned partition.
+
+        After 15 s of such waiting this returns False, so that a read can time out.
+        """
         is_waiting = self._unfetched is None or bool(self._unfetched)
         return is_waiting and time.monotonic() < self._first_fetch_deadline
 

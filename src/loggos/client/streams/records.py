@@ -1,4 +1,4 @@
-"""The records and acknowledgements of topics, and their exceptions."""
+"""The types that reading and writing Kafka topics returns and raises: records, acknowledgements and exceptions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class TopicError(ClientError):
-    """The brokers rejected a request or did not respond in time. The message gives the reason.
+    """Raised when the Kafka brokers reject a request or do not respond before the timeout. The message gives the reason.
 
     After `send_all`, `index` is the position of the first value that failed, counted from 0. `acknowledged` is the number of
     values that were written: all before `index`, and possibly later ones that were already in flight.
@@ -23,7 +23,7 @@ class TopicError(ClientError):
 
 
 class NotSent(TopicError):
-    """A record was not acknowledged in time. It may or may not have been written."""
+    """Raised when a Kafka record was sent but not acknowledged, usually after a timeout. It may or may not have been written."""
 
 
 class Sent(NamedTuple):

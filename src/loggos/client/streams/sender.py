@@ -118,7 +118,7 @@ class TopicRoute:
 
     @property
     def in_flight(self) -> int:
-        """The number of records that have no delivery report yet."""
+        """The number of records sent to this Kafka topic that have neither been acknowledged nor failed yet."""
         return self.produced - self.reported
 
     @property
@@ -158,9 +158,10 @@ class RecordSender:
             return self._routes.setdefault((topic, route.settings_key), route)
 
     def offer(self, route: TopicRoute, key: bytes | None, value: bytes | None) -> Delivery | None:
-        """Queue a record for the topic of `route` without blocking, and return its pending outcome.
+        """Queue a Kafka record for the topic of `route` without blocking, and return a `Delivery` that tracks its outcome.
 
-        Return None if the producer is not ready or its queue is full. The caller must then try again a little later.
+        Return None if the topic's producer is still being set up, is being replaced, or has a full queue. The caller must then
+        try again a little later.
         """
         with self._lock:
             if not self._is_accepting:

@@ -168,7 +168,10 @@ class _BaseTopic(Generic[T]):
         return 0 if self._route.may_be_too_large(len(key or b"") + len(value or b"")) else TOPIC_IN_FLIGHT_MAX
 
     def _check_waiting(self, began: float, timeout_s: float | None) -> None:
-        """Raise NotSent if a record has waited too long for a place in the producer's queue."""
+        """Raise NotSent if a record has waited `timeout_s` seconds, since `began`, for a place in the Kafka producer's queue.
+
+        If `timeout_s` is None, the producer's `delivery.timeout.ms` applies.
+        """
         if timeout_s is None:
             settings = self._settings
             timeout_s = float(settings.get("delivery.timeout.ms", settings.get("message.timeout.ms", DELIVERY_TIMEOUT_MS))) / 1000

@@ -174,7 +174,7 @@ def check_callback(callback: Callable[..., object]) -> None:
 
 
 class _Subscriber(Generic[S]):
-    """A user's callback for changes of a cache, with the serial number of the last state that it received, to avoid repeats."""
+    """Wraps a user's callback for changes of cached znodes, so that it is not called twice for the same change."""
 
     def __init__(self, cache: WatchedCache[S], callback: Callable[[S], object]) -> None:
         self._cache = cache

@@ -22,11 +22,14 @@ T = TypeVar("T")
 
 
 class ShapeError(ClientError):
-    """A value does not match its declared type. The message names the key."""
+    """Raised when configuration data does not match the user's settings type. The message names the invalid key."""
 
 
 class ConfigSchema(Generic[T]):
-    """Validates and converts JSON objects for the type `kind`. Raises ClientError if `kind` cannot represent an object."""
+    """A codec that validates settings and converts them between a stored JSON object and the user's type `kind`.
+
+    Raises ClientError if `kind` cannot represent a JSON object.
+    """
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
