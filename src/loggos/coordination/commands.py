@@ -58,7 +58,7 @@ CHANGED: Final = 3
 
 
 class TreeEvent(NamedTuple):
-    """A change of one znode, which may trigger watches. CREATED and DELETED also change the parent's list of children."""
+    """A record that one znode was created, deleted or changed, from which the watch notifications are derived."""
 
     position: int  # the operation of the command that caused it, whose reply must follow the event
     kind: int
@@ -123,14 +123,14 @@ class Outcome:
 
 
 class ExpireItem(NamedTuple):
-    """One session that the leader proposes to expire."""
+    """An entry of an EXPIRE log command: one timed-out session that the leader proposes to end."""
 
     session: SessionId
     last_seen: Index  # the session's last applied index as the leader saw it; expiry fails if it has changed (safety rule 13)
 
 
 class ReapItem(NamedTuple):
-    """One empty container that the leader proposes to delete."""
+    """An entry of a REAP log command: one empty container znode that the leader proposes to delete."""
 
     path: bytes
     pzxid: int  # as the leader saw it; the container stays if it has had a child since, even a deleted one

@@ -35,7 +35,7 @@ class ContainerReaper:
         self.reaps_proposed = 0
 
     def tick(self, monotonic_ms: int, leading: bool) -> None:
-        """If this node is the leader, scan for empty container znodes when a scan is due, and propose to delete them.
+        """If this node is the leader, scan for empty container znodes every `check_ms`, and propose to delete them.
 
         Call this every HEARTBEAT_MS with the time of the monotonic clock.
         """
@@ -53,7 +53,7 @@ class ContainerReaper:
 
     @property
     def has_due(self) -> bool:
-        """Whether empty containers are waiting to be deleted."""
+        """Whether a scan has found empty container znodes whose deletion has yet to be proposed."""
         return bool(self._due)
 
     def scan(self) -> None:

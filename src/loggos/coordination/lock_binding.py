@@ -82,5 +82,5 @@ class ResultCodesCodec:
         return struct.pack(f">{len(outcome.codes)}i", *outcome.codes)
 
     def decode(self, data: bytes) -> Outcome:
-        """Decode the bytes that `encode` produced into an outcome that has only the error code of each operation."""
+        """Decode the ZooKeeper error codes of a log command's operations, and return an `Outcome` that holds only those."""
         return Outcome(list(struct.unpack(f">{len(data) // 4}i", data)))

@@ -23,7 +23,7 @@ _AGE_S_MIN: Final = 1.0  # added to every age, so that bytes that have just arri
 
 
 class BudgetedConnection(Protocol):
-    """The methods that the node's memory limit for client buffers needs in order to measure, throttle and close a connection."""
+    """The interface of a client connection through which the node's memory limit measures, throttles or closes it."""
 
     def held_bytes(self) -> int:
         """Return the bytes that the connection has buffered."""
@@ -47,7 +47,10 @@ class _Account:
 
 
 class ClientMemoryBudget:
-    """Accounts for the buffers of all connections of one node. `total_bytes` is their sum, as last counted."""
+    """Enforces a node's memory limit for the buffers of all ZooKeeper clients, by throttling or closing the largest users.
+
+    `total_bytes` is the size of those buffers, as last counted.
+    """
 
     def __init__(
         self, clock: Clock, bytes_max: int = CLIENTS_HELD_BYTES_MAX, pause_bytes: int = CLIENTS_HELD_PAUSE_BYTES
@@ -91,9 +94,9 @@ class ClientMemoryBudget:
         self._throttled.pop(connection, None)
 
     def sweep(self, now_s: float) -> None:
-        """Stop reading from the connections that use the most memory if the total is high, or resume all if it is low again.
+        """Throttle the clients that buffer the most if all buffers together exceed `pause_bytes`, and otherwise resume them all.
 
-        The service calls this periodically.
+        Throttling stops reading from a client's socket. The coordination service calls this periodically.
         """
         if now_s < self._next_check_s or (self.total_bytes <= self._pause_bytes and not self._throttled):
             return

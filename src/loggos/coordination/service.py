@@ -124,7 +124,7 @@ class ServiceOptions:
 
 
 class Flushable(Protocol):
-    """A ZooKeeper client's connection, whose replies and watch events are queued until `flush` sends them."""
+    """The interface of a ZooKeeper client's connection whose replies and watch events are queued until `flush` sends them."""
 
     def flush(self) -> None:
         """Send the replies and watch events that are queued for the ZooKeeper client."""
@@ -248,7 +248,7 @@ class CoordinationService:
             self.tick()
 
     def _is_idle(self) -> bool:
-        """Return whether the cluster has a leader and no session, so that the periodic work may run less often."""
+        """Return whether there is a leader and no session, so that the timer for heartbeats and expiry may fire less often."""
         if self.options.timeout_ms_min < 4 * IDLE_TICK_MS:  # the first session could expire before its first heartbeat is relayed
             return False
         has_sessions = self.machine.sessions or self.clients or self._attaching
@@ -460,11 +460,14 @@ class CoordinationService:
         return session is not None and permits(acl, PERM_READ, session.identities)
 
     def replies_before(self, event: TreeEvent) -> int:
-        """Return how many of a client's pipelined writes precede the one that caused `event`; their replies are sent first."""
+        """Return how many replies a client must get before the watch event `event`, which one of its own writes caused.
+
+        These are the replies to the earlier writes in the same log command.
+        """
         return event.position
 
     def _attached(self, result: Attached) -> None:
-        """Handle a session that any node opened or resumed: close its older connection here, and answer a local client."""
+        """Close this node's older connection of a session that was just opened or resumed, and answer its client if local."""
         if result.session:
             self.session_tracker.renew(result.session)
             old = self.clients.get(result.session)

@@ -34,14 +34,14 @@ from loggos.coordination.commands import MACHINE_ID, ExpireItem, encode_expire
 
 
 class SessionView(Protocol):
-    """The fields of a session that are needed to decide whether it has expired."""
+    """The interface of a session that expiry needs: its timeout, and the zxid of its last write or connect."""
 
     timeout_ms: int
     last_seen: Index
 
 
 class SessionsView(Protocol):
-    """Provides the current sessions. They are looked up on each use, because restoring a snapshot replaces them."""
+    """The interface through which the session tracker gets the live sessions. It asks each time, as a restore replaces them."""
 
     @property
     def sessions(self) -> Mapping[SessionId, SessionView]:
@@ -49,7 +49,7 @@ class SessionsView(Protocol):
 
 
 class HeartbeatSource(Protocol):
-    """A client connection, as a source of session heartbeats.
+    """The interface of a client connection whose activity keeps its session alive.
 
     `heartbeat_pending` is set if the client has sent something since this node last relayed heartbeats to the leader.
     """
@@ -84,7 +84,7 @@ class ApplyTimeline:
         return len(self._marks) >= self._marks_max
 
     def trim(self, before_ms: int) -> None:
-        """Shrink the history of when each log index was applied, by dropping its samples before `before_ms`.
+        """Drop the (log index, time applied) samples that are older than `before_ms`, to bound their memory.
 
         If many remain, keep every other one and sample half as often.
         """
@@ -101,7 +101,7 @@ class ApplyTimeline:
 
 
 class SessionTracker:
-    """Relays the heartbeats of one node, and expires sessions while the node is the leader."""
+    """Keeps ZooKeeper sessions alive by relaying this node's client heartbeats to the leader, and expires them on the leader."""
 
     def __init__(self, log: Log, machine: SessionsView) -> None:
         self._log = log
@@ -115,7 +115,7 @@ class SessionTracker:
 
     @property
     def stalls(self) -> int:
-        """The number of long pauses of this process, as caused by swapping. They do not count towards session timeouts."""
+        """How often this process has been paused for long, for example by swapping. Session timeouts exclude these pauses."""
         return self._clock.stalls
 
     def now_ms(self) -> int:
@@ -158,7 +158,10 @@ class SessionTracker:
     # --- the tick --------------------------------------------------------------------------------------------------------
 
     def tick(self, monotonic_ms: int) -> None:
-        """Relay heartbeats and expire sessions. Call it every HEARTBEAT_MS with the monotonic clock."""
+        """Relay this node's session heartbeats to the leader. On the leader, also expire the sessions that have timed out.
+
+        Call it every HEARTBEAT_MS with the time of the monotonic clock.
+        """
         self._clock.tick(monotonic_ms)
         self._record_progress()
         self.relay_heartbeats()

@@ -51,7 +51,10 @@ class Session:
         self.epoch = epoch
 
     def attach(self, node: int, timeout_ms: int, address: bytes, index: Index) -> None:
-        """Move the session to a new connection: increment its connection count, and reset its identities to the IP address."""
+        """Move the session to a new connection, at `node` and from the client IP `address`.
+
+        As in ZooKeeper, the client must authenticate again: its only remaining ACL identity is that address.
+        """
         self.node = node
         self.timeout_ms = timeout_ms
         self.address = address

@@ -123,7 +123,7 @@ class StateWalk(ABC):
 
     @abstractmethod
     def add(self, record: bytes) -> None:
-        """Add one encoded znode or session to the snapshot or checksum, and count its size towards the current step."""
+        """Add one encoded znode or session to the snapshot or checksum that this traversal is producing."""
 
     def save_node(self, path: bytes, node: Znode) -> None:
         """Add a znode to the snapshot or checksum, unless it was already added or was created after this traversal began."""
@@ -158,7 +158,7 @@ class StateWalk(ABC):
             self.detach()
 
     def detach(self) -> None:
-        """Remove this traversal's copy-on-write hooks, so that znodes and sessions are not saved for it before they change."""
+        """End this traversal's copy-on-write: stop saving the old state of znodes and sessions before they change."""
         if self.is_newest():
             self._tree.copy_on_write = self._sessions.copy_on_write = None
 

@@ -249,7 +249,10 @@ class CoordinationStateMachine:
         return node.version, session, xid, path, node
 
     def _apply_fast_path_command(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome | None:
-        """Apply a single unconditional setData on the optimised path and return its outcome, or None if it does not qualify."""
+        """Apply a log command by a shortcut if it is one successful setData with version -1 on a znode that is open to everyone.
+
+        Returns its outcome, or None without changing anything for any other command.
+        """
         result = self.apply_fast(command, 0, len(command), Index(first_index), stamps)
         if result is None:
             return None
@@ -262,7 +265,7 @@ class CoordinationStateMachine:
         return outcome
 
     def _check_sequence(self, session: Session, outcome: Outcome) -> bool:
-        """Return whether to apply a session's batch of writes that is not the next in the session's numbering of writes.
+        """Return whether to apply a session's batch of writes whose sequence number is not the expected next one.
 
         A batch that merely starts with repeats of applied writes is accepted. If it comes from an older connection or skips a
         number, `outcome` is marked as refused with SessionMoved.
@@ -428,7 +431,7 @@ class CoordinationStateMachine:
         return OK, bodies
 
     def roll_back_multi(self, context: ApplyContext, events_before: int) -> None:
-        """Undo the changes of a failed multi and discard its events."""
+        """Undo the znode changes of a failed multi, and drop its watch events: all but the first `events_before` in `context`."""
         self.tree.roll_back()
         del context.events[events_before:]
 

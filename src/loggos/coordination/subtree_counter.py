@@ -39,7 +39,7 @@ EMPTY_SUBTREE: Final = SubtreeSize(0, 0, 0)
 
 
 class TreeView(Protocol):
-    """Provides the current tree. It is looked up on each use, because restoring a snapshot replaces it."""
+    """The interface through which the subtree counter gets the znode tree. It asks each time, as a restore replaces the tree."""
 
     @property
     def tree(self) -> Tree:
@@ -137,7 +137,10 @@ class SubtreeCounter:
             asyncio.get_running_loop().call_later(CENSUS_PAUSE_MS / 1000, self._run_slice)
 
     def _run_slice(self) -> None:
-        """Visit a bounded number of znodes for the oldest queued subtree count whose result is still wanted."""
+        """Do one short step of counting the znodes in a subtree, so that a large count does not block the event loop.
+
+        Counts are served oldest first, and those that their callers have abandoned are dropped.
+        """
         self._is_scheduled = False
         walks = self._walks
         while walks and not walks[0].is_wanted():

@@ -171,7 +171,7 @@ def listing_of_children(node: Znode) -> list[bytes | bytearray]:
 
 
 class Tree:
-    """All znodes by path. Other code may read `nodes`, but only the state machine changes it."""
+    """The in-memory tree of znodes, like ZooKeeper's DataTree. Other code may read it, but only the state machine changes it."""
 
     def __init__(self) -> None:
         self.nodes: dict[bytes, Znode] = {}
@@ -211,7 +211,10 @@ class Tree:
                 self.mark_empty(parent_of(path) or ROOT, parent)
 
     def mark_empty(self, path: bytes, container: Znode) -> None:
-        """Record that a container has no children. It becomes eligible for deletion only if it has ever had one."""
+        """Make the childless container znode at `path` a candidate for automatic deletion, if it has ever had a child.
+
+        As in ZooKeeper, a container that has had none stays, because it may be about to get its first.
+        """
         if container.creates:
             self.empty_containers[path] = None
 

@@ -34,7 +34,7 @@ W = TypeVar("W")  # a watcher, compared by identity
 
 
 class WatchFiring(NamedTuple):
-    """A notification to send: `watcher` must learn that `event` happened to `path`."""
+    """A watch notification to send: the connection `watcher` must learn that `event` happened to the znode at `path`."""
 
     watcher: Any
     event: int
@@ -55,7 +55,7 @@ class WatchSummary(NamedTuple):
 
 
 class WatchTable(Generic[W]):
-    """All watches of one node's clients."""
+    """The index of all ZooKeeper watches of one node's clients, which finds the connections to notify when a znode changes."""
 
     def __init__(self) -> None:
         self._by_path: tuple[dict[bytes, dict[W, None]], ...] = ({}, {}, {}, {})

@@ -65,7 +65,7 @@ class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class UserChange(Command, frozen=True):
-    """The base of all changes that a user makes to a path."""
+    """The base class of the log commands by which the user `by` changes the file or directory at `path`."""
 
     by: Caller
     path: str
@@ -83,14 +83,14 @@ class CreateOptions(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class MakeDirectories(UserChange, frozen=True, tag=10):
-    """Creates a directory and its missing parents (MKDIRS)."""
+    """A log command that creates a directory and its missing parents (MKDIRS)."""
 
     mode: int = 0o755
     unmasked: int | None = None
 
 
 class RenameMode(IntEnum):
-    """What a rename does if its target exists."""
+    """An enum that selects what a rename does if its target exists: move into that directory, fail, or overwrite."""
 
     MOVE_INTO = 0  # Move into a target directory. An impossible rename returns 0 and raises no error.
     REFUSE = 1
@@ -98,20 +98,20 @@ class RenameMode(IntEnum):
 
 
 class Rename(UserChange, frozen=True, tag=11):
-    """Renames a file or directory."""
+    """A log command that renames a file or directory."""
 
     target: str
     onto: RenameMode = RenameMode.REFUSE
 
 
 class Delete(UserChange, frozen=True, tag=12):
-    """Deletes a file or directory."""
+    """A log command that deletes a file or directory."""
 
     recursive: bool = False
 
 
 class WriteFile(UserChange, frozen=True, tag=13):
-    """Creates a file from data that is already stored in blocks, or appends that data if `creation` is None.
+    """A log command that creates a file from data that is already stored in blocks, or appends that data if `creation` is None.
 
     `extents` lists the block ranges that hold the data.
     """
@@ -121,14 +121,17 @@ class WriteFile(UserChange, frozen=True, tag=13):
 
 
 class BeginUpload(UserChange, frozen=True, tag=14):
-    """Starts an upload of at least `size` bytes, and returns its lease id."""
+    """A log command that starts an upload of at least `size` bytes. Its result is the id of a write lease on the file."""
 
     creation: CreateOptions | None
     size: int = 0
 
 
 class CompleteUpload(UserChange, frozen=True, tag=15):
-    """Makes an upload's data (the block ranges in `extents`) part of its file, even if that was renamed, and ends the lease."""
+    """A log command that completes an upload: the block ranges in `extents` become part of its file, and its write lease ends.
+
+    This also works if the file was renamed during the upload.
+    """
 
     lease: int
     creation: CreateOptions | None
@@ -136,52 +139,52 @@ class CompleteUpload(UserChange, frozen=True, tag=15):
 
 
 class Truncate(UserChange, frozen=True, tag=16):
-    """Shortens a file to `length` bytes."""
+    """A log command that shortens a file to `length` bytes."""
 
     length: int
 
 
 class Concat(UserChange, frozen=True, tag=17):
-    """Appends the source files to a file, and deletes them."""
+    """A log command that appends the files `sources` to a file, and deletes them."""
 
     sources: tuple[str, ...]
 
 
 class SetReplication(UserChange, frozen=True, tag=18):
-    """Sets a file's replication factor."""
+    """A log command that sets a file's replication factor."""
 
     replication: int
 
 
 class SetPermission(UserChange, frozen=True, tag=20):
-    """Sets the permission bits of a file or directory."""
+    """A log command that sets the permission bits of a file or directory."""
 
     mode: int
 
 
 class SetOwner(UserChange, frozen=True, tag=21):
-    """Sets the owner and the group. An empty string leaves the value unchanged."""
+    """A log command that sets the owner and the group of a file or directory. An empty string leaves the value unchanged."""
 
     owner: str
     group: str
 
 
 class SetTimes(UserChange, frozen=True, tag=22):
-    """Sets the modification and access times. -1 leaves a time unchanged."""
+    """A log command that sets the modification and access times of a file or directory. -1 leaves a time unchanged."""
 
     modified_ms: int
     accessed_ms: int
 
 
 class SetQuota(UserChange, frozen=True, tag=23):
-    """Sets a directory's name and space quotas. None leaves a quota unchanged, and -1 clears it."""
+    """A log command that sets a directory's name and space quotas. None leaves a quota unchanged, and -1 clears it."""
 
     names: int | None
     space: int | None
 
 
 class AclEdit(IntEnum):
-    """The ways to edit an ACL, one for each WebHDFS operation."""
+    """An enum of the ways to edit a file's ACL, one for each WebHDFS operation, such as SETACL or MODIFYACLENTRIES."""
 
     SET = 0
     MODIFY = 1
@@ -191,14 +194,14 @@ class AclEdit(IntEnum):
 
 
 class EditAcl(UserChange, frozen=True, tag=24):
-    """Edits the ACL of a file or directory."""
+    """A log command that edits the ACL of a file or directory."""
 
     edit: AclEdit
     entries: tuple[str, ...] = ()
 
 
 class SetXattr(UserChange, frozen=True, tag=25):
-    """Creates or replaces an extended attribute."""
+    """A log command that creates or replaces an extended attribute."""
 
     name: str
     value: bytes
@@ -207,32 +210,32 @@ class SetXattr(UserChange, frozen=True, tag=25):
 
 
 class RemoveXattr(UserChange, frozen=True, tag=26):
-    """Removes an extended attribute."""
+    """A log command that removes an extended attribute."""
 
     name: str
 
 
 class AllowSnapshots(UserChange, frozen=True, tag=30):
-    """Makes a directory snapshottable, or reverts that."""
+    """A log command that allows or disallows snapshots of a directory."""
 
     is_allowed: bool = True
 
 
 class TakeSnapshot(UserChange, frozen=True, tag=31):
-    """Creates a snapshot of a directory."""
+    """A log command that creates a snapshot of a directory."""
 
     name: str
 
 
 class RenameSnapshot(UserChange, frozen=True, tag=32):
-    """Renames the snapshot `old` to `name`."""
+    """A log command that renames a directory's snapshot from `old` to `name`."""
 
     old: str
     name: str
 
 
 class DropSnapshot(UserChange, frozen=True, tag=33):
-    """Deletes a snapshot."""
+    """A log command that deletes a snapshot of a directory."""
 
     name: str
 
@@ -241,7 +244,7 @@ class DropSnapshot(UserChange, frozen=True, tag=33):
 
 
 class JoinStore(Command, frozen=True, tag=40):
-    """Marks the sending node as a live data node, after it has reported its missing replicas.
+    """A log command that marks the sending node as a live data node, after it has reported its missing replicas.
 
     The cluster's first join creates the root directory.
     """
@@ -251,30 +254,33 @@ class JoinStore(Command, frozen=True, tag=40):
 
 
 class SetFull(Command, frozen=True, tag=41):
-    """Records whether the sending node's disk is full."""
+    """A log command that records whether the sending node's disk is full, in which case it gets no further replicas."""
 
     is_full: bool
 
 
 class SetMode(Command, frozen=True, tag=42):
-    """Sets a data node's administrative state."""
+    """A log command that puts a data node into service or maintenance, or decommissions it."""
 
     node: int
     mode: AdminState
 
 
 class AcquireLease(Command, frozen=True, tag=43):
-    """Grants a lease that belongs to no file. It keeps newly written blocks from being deleted until files refer to them."""
+    """A log command that grants a write lease without a file, to keep newly written blocks until files refer to them."""
 
 
 class ReleaseLease(Command, frozen=True, tag=44):
-    """Ends a lease, and discards what was written under it that no file uses."""
+    """A log command that ends a write lease, and deletes the blocks written under it that no file uses."""
 
     lease: int
 
 
 class AllocateBlock(Command, frozen=True, tag=45):
-    """Creates an empty block on the nodes `holders` and returns its id. The block exists at least as long as the write lease."""
+    """A log command that creates an empty block with replicas on the nodes `holders`. Its result is the block's id.
+
+    The block is kept at least until the write lease `lease` ends, even if no file uses it.
+    """
 
     lease: int
     piece: int
@@ -283,7 +289,10 @@ class AllocateBlock(Command, frozen=True, tag=45):
 
 
 class CommitBlock(Command, frozen=True, tag=46):
-    """Records that `length` bytes of a block are durable on exactly the nodes `holders`. `is_last` also closes it to writes."""
+    """A log command that records that `length` bytes of a block are durable on exactly the nodes `holders`.
+
+    With `is_last`, it also closes the block to further writes.
+    """
 
     block: int
     length: int
@@ -292,32 +301,32 @@ class CommitBlock(Command, frozen=True, tag=46):
 
 
 class SealBlock(Command, frozen=True, tag=47):
-    """Prevents further writes to a block, so that it can be copied."""
+    """A log command that closes a block to further writes, so that it can be copied to other nodes."""
 
     block: int
 
 
 class ReportCorrupt(Command, frozen=True, tag=48):
-    """Reports that a node's replica is corrupt or missing."""
+    """A log command that reports that a node's replica of a block is corrupt or missing."""
 
     block: int
     node: int
 
 
 class ReplicaCopied(Command, frozen=True, tag=49):
-    """Reports that the sending node has copied a finalized block to its disk and verified it, so it counts as a replica."""
+    """A log command by which a node reports that it has copied and verified a finalized block, which adds a replica."""
 
     block: int
 
 
 class TrimReplicas(Command, frozen=True, tag=50):
-    """Drops a block's excess replicas."""
+    """A log command that removes a block's excess replicas from the metadata, after which their nodes delete them."""
 
     block: int
 
 
 class MoveReplica(Command, frozen=True, tag=51):
-    """Requests that a replica be moved from one node to another. The balancer sends it."""
+    """A log command by which the balancer requests that a block's replica be moved from one data node to another."""
 
     block: int
     source: int
@@ -325,16 +334,16 @@ class MoveReplica(Command, frozen=True, tag=51):
 
 
 class SetFilling(Command, frozen=True, tag=53):
-    """Records whether the sending data node is still copying its fair share of block replicas from the others.
+    """A log command that records whether the sending data node is still copying its fair share of replicas from the others.
 
-    All nodes must support feature level 5.
+    It may be sent only once all nodes support feature level 5 (like Kafka's metadata version).
     """
 
     is_filling: bool
 
 
 class RelocateExtents(Command, frozen=True, tag=52):
-    """Points a file at another copy of the same bytes, after compaction has rewritten them.
+    """A log command that points a file at another copy of the same bytes, after compaction has rewritten them.
 
     In the file's list of extents (block ranges), `new` replaces `old`, which starts at index `first`. The file is identified by
     its name and by the leaf (page of directory entries) that holds it, so the change also applies to every snapshot that shares

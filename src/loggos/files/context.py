@@ -99,7 +99,7 @@ class FilesContext(Protocol):
 
     @property
     def log(self) -> RemoteLog:
-        """The replicated log, which this process reaches through the node's main process."""
+        """The replicated log. The files service runs in a child process, so this is a proxy for the log in the main process."""
 
     @property
     def machine(self) -> FilesStateMachine:
@@ -115,7 +115,7 @@ class FilesContext(Protocol):
 
     @property
     def access(self) -> AccessControl:
-        """The users and grants of this process, which signs clients in and writes the audit lines."""
+        """This process's access control, which authenticates clients, knows their grants and writes the audit log."""
 
     @property
     def locks(self) -> LockBinder:

@@ -61,7 +61,10 @@ def _is_in_trash(names: Sequence[str]) -> bool:
 
 
 def _trash_pattern(names: Sequence[str]) -> _Pattern:
-    """Return the pattern of a path's copies in the trash, where a name that was taken has a time in milliseconds appended."""
+    """Return one name or regular expression per path component, to match the trash's copies of the path made of `names`.
+
+    Each name may be followed by a timestamp in milliseconds, which Hadoop appends if the name is already taken in the trash.
+    """
     return names if _is_in_trash(names) else (*_TRASH, *[re.compile(re.escape(name) + r"(?:[0-9]{13})?") for name in names])
 
 
@@ -78,9 +81,10 @@ def _gaps(used: Sequence[int], length: int) -> Iterator[tuple[int, int]]:
 
 
 class FileEraser:
-    """Carries out the steps of erasing a file on one data node. All are safe to repeat, and return what stood in their way.
+    """Carries out, on one data node, the steps that wipe a deleted file's bytes from the trash and the disks.
 
-    `is_garbage(block)` tells whether this node's replica of a block is going to be deleted.
+    Each step is safe to repeat, and reports as messages whatever kept it from finishing. `is_garbage(block)` tells whether this
+    node's replica of a block is going to be deleted.
     """
 
     def __init__(self, files: FileService, is_garbage: Callable[[int], bool]) -> None:
@@ -180,7 +184,7 @@ class FileEraser:
         return list(found)[:SNAPSHOTS_NAMED_MAX]
 
     async def _all_files(self) -> AsyncIterator[File]:
-        """Yield every file, also those in snapshots, as they are when the iteration starts."""
+        """Yield the inode of every file, including those in snapshots, as of the start of the iteration."""
         async for leaf in paced(self._machine.tree.leaves.walk(), every=2):
             for entry in leaf.entries:
                 if isinstance(file := value_of(entry), File):
@@ -189,9 +193,10 @@ class FileEraser:
     # --- blocks -----------------------------------------------------------------------------------------------------------------
 
     async def close_packs(self) -> list[str]:
-        """Finalize this node's open blocks of packed small files, so that deleted data in them can be erased.
+        """Close this node's open blocks that small files share, so that the bytes of deleted files in them can be erased.
 
-        It first waits for running moves of file data, which may be copying a deleted file. Returns the problems, if any.
+        It first waits for running compactions, which may be copying a deleted file. Returns an empty list, or an error message if
+        the blocks were not closed within WAIT_S.
         """
         files = self._files
         async with files.repacking:
@@ -206,7 +211,10 @@ class FileEraser:
         return ["it is still writing blocks that may hold deleted bytes"]
 
     async def find_blocks(self) -> tuple[list[int], list[str]]:
-        """Return the finished blocks on this node that hold bytes which no file uses, or that left before they were read."""
+        """Return the ids of this node's blocks that may hold bytes of deleted files, and an error message if the list is cut off.
+
+        Blocks that are still being written are skipped. A block that moves to another node before it was checked is included.
+        """
         node = self._files.node
         blocks = [each for each in self._machine.blocks.all if not each.lease and node in (*each.holders, *each.damaged)]
         used = {block.id: array("Q") for block in blocks}
@@ -224,12 +232,18 @@ class FileEraser:
         return found, []
 
     def _has_moved_away(self, block_id: int) -> bool:
-        """Return whether a block has left this node since the search began. Its next holder may not have searched it either."""
+        """Return whether a block is stored on other nodes but not on this one, which had it when the erasure began.
+
+        Such a block may not have been checked for bytes of deleted files on any node.
+        """
         block = self._machine.blocks.all.get(block_id)
         return block is not None and bool(block.holders) and self._files.node not in (*block.holders, *block.damaged)
 
     async def _has_leftovers(self, block: Block, used: Sequence[int]) -> bool:
-        """Return whether the block's file has anything but zeros outside the ranges in `used`, or cannot be read there."""
+        """Return whether this node's replica of `block` may still hold bytes of deleted files.
+
+        That is so if it has anything but zeros outside the ranges in `used`, which files refer to, or cannot be read there.
+        """
         store = self._files.block_store
         payload = block.piece - block_format.SUM_BYTES
         pieces = block_format.count(block.length, block.piece)
@@ -246,7 +260,10 @@ class FileEraser:
         return False
 
     async def repack(self, blocks: Collection[int]) -> list[str]:
-        """Move all files out of these blocks, so that the blocks are dropped."""
+        """Copy the data that files still use out of `blocks`, so that those blocks are deleted with any leftover bytes in them.
+
+        Returns an empty list, or an error message if some of the blocks remain.
+        """
         left = set(blocks)
         for _ in range(REPACK_PASSES):
             async with self._files.repacking:
@@ -258,7 +275,10 @@ class FileEraser:
         return [f"{len(left)} block(s) with deleted bytes cannot be repacked, such as block {min(left)}: {advice}"]
 
     async def await_deletions(self) -> list[str]:
-        """Wait until this node has durably deleted the replicas that it does not need, and its partial copies of such blocks."""
+        """Wait until this node has durably deleted the block files that the metadata does not assign to it.
+
+        Returns an empty list, or an error message if some are left after WAIT_S.
+        """
         disk = self._files.env.disk
         left = await self._garbage_files()
         for _ in range(int(WAIT_S * 1000 / RECONCILE_INTERVAL_MS)):

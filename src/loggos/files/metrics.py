@@ -11,7 +11,7 @@ from loggos.node.metric_specs import MetricSpec
 
 
 class FilesMetrics(NamedTuple):
-    """The components of the files service from which its Prometheus metrics are read."""
+    """A bundle of the files service's components (service, replica reconciler, WebHDFS server) that supply Prometheus metrics."""
 
     files: FileService
     reconciler: BlockReconciler

@@ -1,4 +1,4 @@
-"""Adapts the files state of a backup to the cluster that is restored from it, in which one node starts with every block."""
+"""Restores the file system from a backup: it writes all blocks to one node, and updates the block metadata to match."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def place_blocks(machine: FilesStateMachine, node: int) -> None:
 
 
 def write_block(directory: Path, block: int, pieces: Iterable[bytes]) -> None:
-    """Write a block's file durably into the directory of a data process. Raises OSError."""
+    """Write the buffers `pieces` durably as the file of `block`, under the data directory `directory`. Raises OSError."""
     with open(directory / path_of(block), "xb") as file:
         file.writelines(pieces)
         file.flush()

@@ -31,7 +31,7 @@ def _no_quorum() -> FilesError:
 
 
 class FileService:
-    """Connects the components of the files service.
+    """The file system service of one node. It holds the components that write and read blocks and send metadata changes.
 
     `has_joined` is set once this process has joined as a data node, so the root directory exists. `superuser` is the caller for
     internal operations. Tests replace the component classes with faulty ones, to check that the faults are detected.

@@ -64,7 +64,7 @@ class BatchReceipt(Record, frozen=True):
 
 
 class BoundLock(Record, frozen=True):
-    """A ZooKeeper lock that is currently held, so that file system changes that carry its fencing token are accepted."""
+    """A replicated record that a ZooKeeper lock is held. File system changes that carry its fencing token need this record."""
 
     token: int
     path: bytes
@@ -76,7 +76,10 @@ def lock_lost(token: int) -> FilesError:
 
 
 class FilesStateMachine(TableStateMachine):
-    """The replicated namespace, block metadata and leases. Tests replace the component classes with faulty ones."""
+    """The replicated state machine of the file system, like HDFS's NameNode: the namespace, block metadata and write leases.
+
+    Tests replace the component classes with faulty ones.
+    """
 
     ID = FILES
     LEVEL = 4

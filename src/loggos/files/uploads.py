@@ -25,7 +25,7 @@ from loggos.files.store.small_files import ChangeFactory
 
 
 class UploadSource(Protocol):
-    """The body of an upload. `content_length` is its size in bytes, or None if that is not known in advance."""
+    """The interface through which an upload reads its HTTP request body. `content_length` is in bytes, or None if unknown."""
 
     content_length: int | None
 
@@ -43,7 +43,7 @@ class UploadSource(Protocol):
 
 
 class Upload:
-    """One CREATE request, or one APPEND request if `creation` is None."""
+    """Carries out one WebHDFS CREATE, or an APPEND if `creation` is None: it stores the data in blocks and commits the file."""
 
     def __init__(self, files: FileService, by: Caller, path: str, creation: CreateOptions | None) -> None:
         self._files = files

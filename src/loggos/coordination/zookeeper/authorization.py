@@ -27,7 +27,7 @@ _ANY_SUFFIX: Final = b"\0"
 
 
 class Target(NamedTuple):
-    """The path on which a request needs its right. With `or_below`, that right on a descendant of the path is enough."""
+    """The znode path on which a user needs a grant to make a request. With `or_below`, a grant on a descendant is enough."""
 
     path: bytes
     or_below: bool = False
@@ -58,7 +58,10 @@ def _first_string(reader: Reader) -> Arguments:
 
 
 class Right(NamedTuple):
-    """What an opcode needs: a grant of `operation` on the path that `target` finds in the request's decoded arguments."""
+    """An authorization rule for one ZooKeeper opcode: the user needs a grant of `operation` on a znode path.
+
+    `decode` parses the request's arguments, and `target` picks that path from them.
+    """
 
     operation: Operation
     decode: Callable[[Reader], Arguments] = _first_string
@@ -111,7 +114,10 @@ RIGHTS: Final[dict[int, Right | str]] = {
 
 
 class Refusal(NamedTuple):
-    """The error code and body of the reply to a request that is not carried out. `missing` is the right that the user lacks."""
+    """The result of a failed authorization check: the ZooKeeper error code and reply body to send to the client.
+
+    `missing` is the operation and znode path for which the user lacks a grant.
+    """
 
     code: int
     body: bytes = b""
@@ -149,8 +155,9 @@ def _check_multi(rights: PathRights, operations: list[tuple[int, Arguments]]) ->
 
 
 def may_see_event(rights: PathRights, event: int, path: bytes) -> bool:
-    """Return whether a user may receive a watch event (CVE-2024-23944).
+    """Return whether a user with these `rights` may receive the watch event `event` on `path` (CVE-2024-23944).
 
-    An ancestor of a readable path reports its own changes, so that a client can wait for its creation.
+    That needs READ on `path`. Except for ChildrenChanged, READ on a descendant is enough, so that a client can wait for the
+    ancestors of its own path to be created.
     """
     return rights.allows(Operation.READ, path, or_below=event != codec.EVENT_CHILDREN_CHANGED)

@@ -1,4 +1,4 @@
-"""The events that are logged when a client connection closes."""
+"""The log messages for the different reasons for which a ZooKeeper client's connection closes."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ from loggos.coordination.zookeeper.write_batching import BATCH_BYTES_MAX, WriteB
 
 
 class ZooKeeperConnection(asyncio.Protocol):
-    """One ZooKeeper client's connection. It implements `asyncio.Protocol`, `ClientConnection` and `BudgetedConnection`."""
+    """The asyncio protocol that serves one ZooKeeper client: it parses requests, answers reads and proposes writes to the log."""
 
     __slots__ = (
         "_dirty", "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
@@ -290,7 +290,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.flush()
 
     def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """Handle a read, sync, auth, closeSession or write that cannot be proposed yet. Return whether parsing may continue."""
+        """Handle one request that does not simply join a batch of writes, such as a read. Return whether parsing may continue."""
         if opcode in WRITE_OPS and (opcode not in BATCHED_WRITES or opcode in self.service.accepted_writes):
             if self.syncs:
                 self._block()
@@ -321,7 +321,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.flush()
 
     def _queue_read(self, opcode: int, xid: int, frame: bytes, *, done: bool = True) -> QueuedRead:
-        """Queue a read until the client's earlier writes are applied. Later writes go into a separate log command, after it."""
+        """Queue a read to be answered after this client's earlier writes and before its later ones. Return its queue entry."""
         if self.batcher.count:
             self._seal()
         waiting = QueuedRead(self.sequence, opcode, xid, frame, self.service.clock.monotonic(), done)
@@ -357,7 +357,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.unblock()
 
     def _start_count(self, waiting: QueuedRead) -> None:
-        """Start counting the descendants for a queued getAllChildrenNumber. Later writes wait for it, as they do for a sync."""
+        """Start counting a znode's descendants for the queued getAllChildrenNumber request `waiting`, to fill in its reply."""
 
         def on_counted(reply: bytes) -> None:
             waiting.reply, waiting.done = reply, True
@@ -383,7 +383,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     # --- writes ----------------------------------------------------------------------------------------------------------
 
     def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
-        """Handle an auth request, whose secret must not be replicated, or a closeSession. Return False to stop parsing."""
+        """Handle a closeSession, or verify an auth request and propose its result. Return whether parsing may continue."""
         if opcode == codec.OP_CLOSE_SESSION:
             self._add_writes(frame, 1)
             self.state = ENDING
@@ -525,7 +525,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.queue(frame)
 
     def queue(self, frame: bytes) -> None:
-        """Queue a frame for the client. At the latest, it is sent once the current batch of log commands has been applied."""
+        """Queue an encoded reply or watch event for the client. It is sent at the latest after the next batch of log commands."""
         self.output.add(frame)
         self.mark_dirty()
 
@@ -572,7 +572,7 @@ class ZooKeeperConnection(asyncio.Protocol):
             self.server.linger(self)
 
     def release(self, reason: str, event: str) -> None:
-        """Mark the connection closed, drop its buffers and outstanding requests, and remove it from the service."""
+        """Mark the connection closed, drop its buffers, requests and watches, and log `event`. The caller closes the socket."""
         if self.state == CLOSED:
             return
         self.state = CLOSED

@@ -13,7 +13,10 @@ _NEVER_S: Final = float("inf")
 
 
 class ConnectionStats:
-    """The statistics of one connection. It also updates the node's counters. Every request passes here, so it must stay cheap."""
+    """The request counts and latencies of one ZooKeeper connection. Recording a request also updates the node-wide totals.
+
+    Every request passes here, so it must stay cheap.
+    """
 
     __slots__ = (
         "_clock",
@@ -36,7 +39,7 @@ class ConnectionStats:
         self._min_s = _NEVER_S
 
     def record_connect(self) -> None:
-        """Count the connect request as received. Its duration is not a request latency."""
+        """Count a client's connect request as a received packet, but leave it out of the average request latency."""
         self.received += 1
         self._connects = 1
         self.last_opcode = OP_CREATE_SESSION
@@ -79,7 +82,7 @@ class ConnectionStats:
         self._counters.record_latency(seconds, count)
 
     def record_zero_latency(self) -> None:
-        """Record the latency of a request that was answered immediately."""
+        """Record a latency of 0 s for a request that was answered immediately, which saves reading the clock."""
         self._counters.latency_count += 1
         self._counters.latency_min_s = self._min_s = 0.0
 

@@ -19,7 +19,10 @@ BUDGET: Final = 16  # the node's memory budget is exceeded, and this connection 
 
 
 class InputBuffer:
-    """The buffered input of one connection. The first request in `held` is complete once it has `needed_bytes` bytes."""
+    """The bytes received from one ZooKeeper client that have not been processed yet, and the pausing of reads from its socket.
+
+    The first request in `held` is complete once `held` has `needed_bytes` bytes.
+    """
 
     __slots__ = ("held", "is_blocked", "needed_bytes", "paused", "transport")
 
@@ -72,6 +75,7 @@ class InputBuffer:
     def is_delayed_by_server(self) -> bool:
         """Return whether the buffered request is waiting because of the server's backpressure, rather than for a slow client.
 
-        A client that is throttled because it uses too much memory counts as slow.
+        Only a slow client is timed out. One that is throttled for using too much memory counts as slow, so that its memory is
+        freed.
         """
         return self.is_blocked or bool(self.paused & ~BUDGET)

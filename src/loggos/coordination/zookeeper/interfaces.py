@@ -20,7 +20,10 @@ from loggos.coordination.zookeeper.requests import RequestingClient
 
 
 class ConnectionView(Protocol):
-    """What monitoring reports about a connection. `syncs` counts its unfinished sync and getAllChildrenNumber requests."""
+    """The interface of a client connection that monitoring reads, such as ZooKeeper's four-letter word cons.
+
+    `syncs` counts its unfinished sync and getAllChildrenNumber requests.
+    """
 
     service: CoordinationService
     counters: Counters

@@ -55,13 +55,16 @@ class OutputQueue:
         self.transport.write(frame)
 
     def unread_bytes(self) -> int:
-        """Return the bytes in the transport's write buffer, which the client has not read yet. A small amount counts as 0."""
+        """Return the bytes in the transport's write buffer, which the client has not read yet.
+
+        To save a query per request, this is 0 until the buffer has exceeded CLIENT_OUTPUT_COUNT_BYTES.
+        """
         return self.transport.get_write_buffer_size() if self.has_backlog else 0
 
     def update_backlog(self) -> bool:
-        """Record that the client's unread output has grown.
+        """Record that a client's unread output has grown, and mark the client as congested above CLIENT_OUTPUT_PAUSE_BYTES.
 
-        Return True if it is so large that the client must be disconnected.
+        Return True if it must be disconnected, because it was congested already and has over CLIENT_OUTPUT_BYTES_MAX unread.
         """
         self.has_backlog = True
         size = self.unread_bytes()

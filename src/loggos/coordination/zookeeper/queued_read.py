@@ -1,10 +1,10 @@
-"""A request that does not go through the replicated log, but must be answered after earlier writes of the same session."""
+"""The queue entry for a read or sync that must be answered after the earlier writes of the same ZooKeeper session."""
 
 from __future__ import annotations
 
 
 class QueuedRead:
-    """A request that is answered after the session's write with the sequence number `after`."""
+    """A queued request, such as a read, whose reply must wait until the session's write number `after` has been applied."""
 
     __slots__ = ("after", "arrived_s", "done", "failed", "frame", "opcode", "reply", "xid")
 

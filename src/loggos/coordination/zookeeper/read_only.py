@@ -38,7 +38,7 @@ _IDS: Final = 1 << 62
 
 
 class ReadOnlySession:
-    """Serves the requests of a read-only connection. The connection's handshake passes all input to it."""
+    """The request handler of a client connection in ZooKeeper's read-only mode: it answers reads locally and rejects writes."""
 
     __slots__ = ("_connection",)
 
@@ -85,7 +85,10 @@ class ReadOnlySession:
         return at
 
     def _answer(self, opcode: int, xid: int, frame: bytes) -> bytes:
-        """Return the reply to a request. An override returns no bytes if it sends the reply itself."""
+        """Return the encoded reply to a request in read-only mode, in which writes get the error NotReadOnly.
+
+        A subclass that sends the reply itself returns empty bytes.
+        """
         connection = self._connection
         index = connection.service.index
         if opcode in _REFUSED:

@@ -89,7 +89,7 @@ class ReadError(ClientError):
 
 
 class ReadingClient(ClientConnection, Protocol):
-    """What the handlers of ZooKeeper read requests need from a client's connection.
+    """The interface of a client connection that the handlers of ZooKeeper read requests use.
 
     On a secured node, `local_identities` replace the session's ACL identities in read-only mode, and `has_read_grant(path)`
     checks the user's grants for one operation of a multiRead. Both are None on other nodes.
@@ -138,7 +138,10 @@ def _readable_node(client: ReadingClient, path: bytes) -> Znode:
 
 
 def _generated_node(client: ReadingClient, path: bytes) -> Znode:
-    """Return the znode that lists a secured node's listeners, which is not in the tree. Any other path raises NoNode."""
+    """Return the virtual znode /zookeeper/config/listeners, which lists the addresses at which a secured node listens.
+
+    It is not stored in the tree. Raises ReadError (NoNode) for any other `path`, or if this node has no such list.
+    """
     if path != LISTENERS or client.service.options.listeners is None:
         raise ReadError(NO_NODE)
     return Znode(client.service.options.listeners, READ_ACL, 0, 0, 0, 0)

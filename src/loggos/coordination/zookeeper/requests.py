@@ -60,7 +60,7 @@ def answer(client: RequestingClient, opcode: int, xid: int, frame: bytes) -> byt
 def answer_count(
     client: RequestingClient, xid: int, frame: bytes, on_done: Callable[[bytes], None], is_wanted: Callable[[], bool]
 ) -> bytes | None:
-    """Return the reply to ZooKeeper's getAllChildrenNumber request, if the subtree is small enough to count at once.
+    """Return the reply to ZooKeeper's getAllChildrenNumber request, if the subtree is small enough to count synchronously.
 
     Otherwise return None, count in the background, and pass the reply to `on_done`, unless `is_wanted()` has become false.
     """

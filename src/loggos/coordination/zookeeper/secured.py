@@ -44,7 +44,10 @@ _DECIDED: Final = 1 << 32
 
 
 class SecuredServer(ZooKeeperServer):
-    """Accepts the ZooKeeper clients of a secured node. `needs_tls` is false only in the simulator, which has no TLS."""
+    """The ZooKeeper server of a node with security turned on, whose clients sign in and have their requests authorized.
+
+    `needs_tls` is false only in the simulator, which has no TLS.
+    """
 
     def __init__(self, service: CoordinationService, access: AccessControl, *, needs_tls: bool = True) -> None:
         super().__init__(service)
@@ -88,7 +91,7 @@ class SecuredConnection(ZooKeeperConnection):
 
     @property
     def must_sign_in(self) -> bool:
-        """Whether the client may do nothing until it has signed in."""
+        """Whether the client has yet to sign in and may not act anonymously, so it may only ping, authenticate or close."""
         return self.principal is NO_RIGHTS
 
     @property
@@ -99,11 +102,14 @@ class SecuredConnection(ZooKeeperConnection):
 
     @property
     def may_send_secrets(self) -> bool:
-        """Whether the connection is fit for a sign-in, because it is encrypted."""
+        """Whether the client may send its password on this connection, which requires TLS except in the simulator."""
         return self.client.is_encrypted or not self.secured.needs_tls
 
     def begin(self) -> None:
-        """Admit the client as anonymous, or start its deadline for signing in. Call it once the connection has a session."""
+        """Start the client's deadline for signing in, or admit it as anonymous. Call it once the connection has a session.
+
+        A client is admitted as anonymous only if security is not enforced yet and no user has signed in to its session.
+        """
         self.client = client_of(PROTOCOL, self.output.transport)
         if self.access.is_enforced or self.owner:
             self.secured.sign_in_deadlines[self] = self.service.clock.monotonic() + SIGN_IN_DEADLINE_MS / 1000
@@ -120,12 +126,18 @@ class SecuredConnection(ZooKeeperConnection):
         self._tracked = self.access.track(principal, self.client, lambda: self.close("the client's rights have changed"))
 
     def user_identities(self) -> Identities:
-        """Return the (scheme, id) pairs that znode ACLs know the signed-in user by. An administrator bypasses ACLs."""
+        """Return the (scheme, id) pairs against which znode ACLs are checked for the signed-in user.
+
+        That is `sasl:NAME`, and for an administrator also the scheme `super`, which bypasses ACLs.
+        """
         identity = (SASL, self.principal.name.encode())
         return (identity, (SUPER, b"")) if self.principal.is_admin else (identity,)
 
     def sign_in_timed_out(self) -> None:
-        """Disconnect a client that has not signed in. A session without an owner ends, so that reconnecting cannot prolong it."""
+        """Disconnect a client that has missed its deadline for signing in.
+
+        If no user has ever signed in to its session, end the session too, so that reconnecting cannot keep it alive.
+        """
         if self.state == LIVE and not self.owner:
             self.end_session(b"")
             self.flush_writes()
@@ -135,7 +147,10 @@ class SecuredConnection(ZooKeeperConnection):
     # --- signing in -------------------------------------------------------------------------------------------------------------
 
     def sign_in_credentials(self, frame: bytes) -> Credentials | None:
-        """Return the credentials of an auth request that tries to sign in, or None for an application's own auth request."""
+        """Return the user name and password in the auth request `frame` if it is a sign-in as one of the cluster's users.
+
+        Return None for any other auth request, such as a digest that an application uses only for its own znode ACLs.
+        """
         credentials = read_credentials(frame)
         if credentials is None or not credentials.is_sign_in(self.access.users):
             return None
@@ -143,7 +158,10 @@ class SecuredConnection(ZooKeeperConnection):
         return credentials if self.may_send_secrets or self.access.verify(*credentials, self.client) else None
 
     def sign_in(self, xid: int, credentials: Credentials) -> bool:
-        """Give the connection the user's rights and return True, or arrange for AuthFailed and return False."""
+        """Verify `credentials`, and give the connection that user's rights. Return whether this succeeded.
+
+        On failure, the auth request `xid` is answered with AuthFailed and the connection is closed.
+        """
         principal = self.access.verify(*credentials, self.client)
         if principal is None:
             self.state = ENDING
@@ -162,7 +180,10 @@ class SecuredConnection(ZooKeeperConnection):
         return True
 
     def _objection_to(self, principal: Principal) -> str:
-        """Return why a user whose secret is right cannot sign in on this connection, or "" if nothing is against it."""
+        """Return the reason to refuse the sign-in of `principal` although the password is correct, or "" if there is none.
+
+        The reasons are that the connection has no TLS, or that its session belongs to another user.
+        """
         if not self.may_send_secrets:
             return "the secret was sent without TLS: turn TLS on in the client, and run `loggos user rotate`"
         if (self.principal.name or self.owner) not in ("", principal.name):
@@ -244,7 +265,10 @@ class SecuredConnection(ZooKeeperConnection):
     # --- requests and events ----------------------------------------------------------------------------------------------------
 
     def refusal_of(self, opcode: int, frame: bytes) -> Refusal | None:
-        """Return why a request must not be carried out, and log a denial. Return None if the client's rights allow it."""
+        """Return the error reply for a request that the client is not authorized to make, or None if it is authorized.
+
+        A missing right is also recorded in the audit log.
+        """
         if self.principal.is_unrestricted:
             return None
         if self.must_sign_in:
@@ -319,7 +343,11 @@ class SecuredConnection(ZooKeeperConnection):
 
 
 class SecuredHandshake(Handshake):
-    """Handles a connection to a secured node until it has a session, and limits what strangers can put on the log that way."""
+    """The handler of a connection to a secured node until it has a ZooKeeper session.
+
+    Opening a session writes to the replicated log before the client can sign in, so it limits how many sessions unauthenticated
+    clients may open.
+    """
 
     _connection: SecuredConnection
 

@@ -21,7 +21,7 @@ from loggos.coordination.zookeeper.states import CONNECTING
 
 
 class ZooKeeperServer:
-    """Accepts ZooKeeper clients."""
+    """The server that listens for ZooKeeper clients on one node, and enforces the limits and timeouts of their connections."""
 
     def __init__(self, service: CoordinationService) -> None:
         self.service = service
@@ -132,7 +132,7 @@ class ZooKeeperServer:
         self.catch_up_wait_s = min(max(2 * seconds, CATCH_UP_WAIT_MS / 1000), CATCH_UP_WAIT_MS_MAX / 1000)
 
     def linger(self, connection: ManagedConnection) -> None:
-        """Give the client of a closed connection some time to read its remaining output."""
+        """Start the timeout within which the client of a closed connection must read its remaining output, or lose it."""
         self._handshaking.pop(connection, None)
         self._lingering[connection] = self._deadline_s()
 

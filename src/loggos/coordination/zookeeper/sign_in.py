@@ -33,9 +33,10 @@ class Credentials(NamedTuple):
         return "Credentials(...)"
 
     def is_sign_in(self, users: UsersStateMachine) -> bool:
-        """Return whether they are meant for the cluster, because they name one of `users` or look like a generated secret.
+        """Return whether these digest credentials are a sign-in to the cluster, rather than an application's own ACL identity.
 
-        The second case keeps a removed or misspelt user from passing as an anonymous application.
+        They are if they name one of `users`, or if the password has the format that the cluster generates. The second case keeps
+        a removed or misspelt user from passing as an anonymous application.
         """
         return self.user in users.users or self.user == NODE_USER or _GENERATED_SECRET.fullmatch(self.secret) is not None
 
@@ -70,7 +71,10 @@ class UnclaimedSessions:
         self._last_ticket = 0
 
     def take(self, address: str, now_s: float) -> int | None:
-        """Return a ticket for one connect request from this IP address, or None if a limit is reached."""
+        """Reserve a slot for a session that a client at the IP `address` opens before signing in, and return the slot's number.
+
+        Returns None if there are too many such sessions, in total or from that address.
+        """
         while self._tickets:
             oldest, (_, until_s) = next(iter(self._tickets.items()))
             if until_s > now_s:

@@ -13,7 +13,7 @@ from loggos.files.blocks.records import Block, DataNodes
 
 
 class SharePlan:
-    """Chooses the block replicas to move to the data node `node`, so that it holds a share in proportion to its disk.
+    """Chooses the block replicas to move to the data node `node`, so that its share of all data is proportional to its capacity.
 
     `used` and `capacity` give the bytes of each node that is in service, including `node`.
     """

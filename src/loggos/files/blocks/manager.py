@@ -146,7 +146,7 @@ class BlockManager:
         return 0
 
     def trim(self, change: TrimReplicas, origin: ChangeOrigin) -> int:
-        """Remove the surplus replicas of the block that `change` names from the block metadata, if it still has any."""
+        """Remove a block's excess replicas from the block metadata, if it still has any. Their nodes then delete them."""
         block = self._block(change.block)
         if excess := placement.excess_replicas(block, self.stores):
             holders = _without(block.holders, *excess)
@@ -171,15 +171,16 @@ class BlockManager:
         return None if store is None or store.is_removed else store
 
     def set_draining(self, node: int, *, is_draining: bool) -> None:
-        """Decommission a node that is to leave the cluster, or return it to service and let it take its share again."""
+        """Start decommissioning a data node or, if `is_draining` is false, return it to service and have replicas moved back."""
         if (store := self.member(node)) is not None:
             mode = AdminState.DECOMMISSION if is_draining else AdminState.SERVICE
             self.stores.put(replace(store, mode=mode, is_filling=not is_draining))
 
     def drop_node(self, node: int, *, accepts_loss: bool) -> None:
-        """Drop a node that has left the cluster, and its replicas. Last copies stay recorded unless `accepts_loss` is true.
+        """Mark a data node that has left the cluster as removed, and delete its replicas from the block metadata.
 
-        Either way, fsck reports the files that need such a block.
+        A block's last replica stays recorded unless `accepts_loss` is true. Either way, fsck reports the files that need such a
+        block.
         """
         if node not in self.stores:
             return
@@ -201,7 +202,7 @@ class BlockManager:
         return 0
 
     def set_full(self, change: SetFull, origin: ChangeOrigin) -> int:
-        """Record whether the sending node's disk is full."""
+        """Record whether the disk of the data node that sent `change` is full, in which case it gets no further replicas."""
         self.stores.put(replace(self._store(origin.node), is_full=change.is_full))
         return 0
 

@@ -15,11 +15,14 @@ class BlockStatistics:
         self.used_bytes = 0
 
     def counted(self) -> list[int]:
-        """Return the ids of the blocks that have a replica on this node or a corrupt replica anywhere."""
+        """Return the ids of the blocks that contribute to these metrics: those with a replica here, or a corrupt one anywhere."""
         return [*self._lengths, *self.corrupt]
 
     def update(self, block_id: int, block: Block | None) -> None:
-        """Update the corrupt-block and used-bytes totals after a block has changed. `block` is None if it has been deleted."""
+        """Update two metrics after a block has changed: the blocks with a corrupt replica, and the bytes of this node's replicas.
+
+        `block` is None if it has been deleted.
+        """
         self.used_bytes -= self._lengths.pop(block_id, 0)
         self.corrupt.pop(block_id, None)
         if block is None:

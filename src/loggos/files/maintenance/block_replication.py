@@ -80,17 +80,17 @@ class BlockReconciler(BaseLogListener):
             self._must_join.set()
 
     def restored(self) -> None:
-        """Compare all local block replicas with the metadata again, because a snapshot has replaced that metadata.
+        """Schedule a comparison of all local replicas with the block metadata, which a restored snapshot has just replaced.
 
-        If necessary, this node also announces itself as a data node again.
+        If the snapshot gives this process another registration epoch, the node also announces itself as a data node again.
         """
         self._stores_changed[self._node] = None  # forces a pass over all blocks
         self._must_join.set()
 
     async def join(self) -> None:
-        """Whenever this process has registered with the cluster, report its missing replicas and join as a data node.
+        """Announce this node as a live data node each time that its process registers with the cluster. Runs forever.
 
-        Runs forever.
+        Before that, it reports the replicas that the block metadata lists for this node but that are missing from its disk.
         """
         files = self._files
         location = self._files.context.config.place

@@ -192,7 +192,10 @@ def _needs_repacking(block: Block, sizes: IoSizes) -> bool:
 
 
 async def evacuate(files: FileService, blocks: Collection[int]) -> None:
-    """Move the data of all files out of these blocks. A range that cannot be moved stays where it is."""
+    """Copy the data that files use out of `blocks`, and point the files at the copies, so that those blocks can be deleted.
+
+    Data that cannot be read or written stays where it is.
+    """
     runs = list[_ExtentRun]()
     size = 0
     async for leaf in paced(files.machine.tree.leaves.walk(), every=2):

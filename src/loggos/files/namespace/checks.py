@@ -26,9 +26,9 @@ def _describe_inode(node: Inode, path: str) -> str:
 
 
 def writes_by_grant(by: Caller, node: Inode) -> bool:
-    """Return whether the inode is a directory that the caller may change only because a grant stands in for its write bit.
+    """Return whether the user `by` may write the directory `node` only through a cluster-level grant, not by its mode or ACL.
 
-    That needs a directory that its owner may write, and that the caller may list and enter.
+    A grant substitutes for the write bit only if the directory's owner has that bit, and `by` has read and execute permission.
     """
     is_open = GRANT_HOLDERS in by.groups and isinstance(node, Directory) and bool(node.mode >> 6 & WRITE)
     return is_open and acls.allows(node, by, READ | EXECUTE) and not acls.allows(node, by, READ | WRITE | EXECUTE)
@@ -120,9 +120,10 @@ def check_parent_write(by: Caller, resolved: ResolvedPath) -> None:
 
 
 def check_removable(by: Caller, parent: Directory, node: Inode, path: str) -> None:
-    """Check that a caller who may write the parent may also remove this inode from it.
+    """Raise FilesError unless the user `by`, who may write the directory `parent`, may also remove `node` from it.
 
-    The sticky bit prevents that. So does an inode that the caller may not read, if it may write the parent only by a grant.
+    The sticky bit prevents that, as in POSIX. A user whose write access to `parent` comes only from a cluster-level grant must
+    also own `node` or be able to read it, so that a grant does not let it delete the private files of others.
     """
     if by.user != node.owner and writes_by_grant(by, parent):
         check_access(by, node, path, READ)

@@ -38,7 +38,10 @@ class WriteLease(Record, frozen=True):
 
 
 class LeaseManager:
-    """Holds the table of leases, and applies the changes to it."""
+    """Holds the replicated table of write leases, and grants and ends them as the log's commands say.
+
+    A lease gives one node the exclusive right to write a file, and keeps the blocks being written from being deleted.
+    """
 
     def __init__(self, ids: IdAllocator, blocks: BlockManager, tree: InodeTree) -> None:
         self._ids = ids

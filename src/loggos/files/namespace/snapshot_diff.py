@@ -17,7 +17,7 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class DiffEntry(NamedTuple):
-    """One entry of a snapshot diff report."""
+    """One line of a snapshot diff report: a path that was created, deleted, modified, or renamed to `target`."""
 
     kind: str  # MODIFY, CREATE, DELETE, RENAME
     path: str
@@ -96,7 +96,10 @@ class SnapshotDiff:
         return [(path, old, new)] if old or new else []
 
     def report(self) -> Iterator[DiffEntry | None]:
-        """Yield the entries of the diff report. None is yielded in between, so that the caller can let other tasks run."""
+        """Yield each difference that `compare` has found between two snapshots: a creation, deletion, rename or modification.
+
+        None is yielded in between, so that the caller can let other tasks run.
+        """
         old = self._old
         new = self._new
         entries: list[DiffEntry] = []

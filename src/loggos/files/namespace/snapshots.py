@@ -25,7 +25,7 @@ from loggos.files.namespace.tree import InodeTree
 
 
 class Snapshottable(Record, frozen=True):
-    """A directory on which snapshots are allowed. `folder` is its inode id."""
+    """A replicated record that snapshots are allowed on the directory at `path`, whose inode id is `folder`."""
 
     folder: int
     path: str

@@ -37,7 +37,7 @@ class IoSizes(NamedTuple):
 
     @property
     def packet_payload(self) -> int:
-        """The bytes of file data in one packet."""
+        """The bytes of file data, without checksums, that fit into one packet, which is the unit of block transfers."""
         return self.packet // self.piece * (self.piece - SUM_BYTES)
 
 

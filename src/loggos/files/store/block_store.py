@@ -174,13 +174,13 @@ class BlockStore:
         await self.close_handle(block)
 
     async def close_handle(self, block: int) -> None:
-        """Drop a block's cached handle, so that its next use opens the file by name."""
+        """Remove a block's file from the cache of open files, because that file was replaced or deleted on disk."""
         self._changes += 1
         if (handle := self._handles.pop(block, None)) is not None:
             await handle.release()
 
     async def _handle(self, block: int) -> _Handle:
-        """Return an open handle for a block, which the caller must release."""
+        """Return the open, reference-counted file of a block, from a cache if possible. The caller must release it."""
         handle = self._handles.pop(block, None)
         if handle is None:
             changes = self._changes

@@ -13,9 +13,9 @@ from loggos.files.store.pipeline import WritePipeline
 
 
 class BlockWriter:
-    """Writes one stream of bytes. Pass `write` exactly `next_write_size` bytes each time except the last, then call `finish`.
+    """Writes the data of one large upload into a sequence of replicated blocks.
 
-    Both methods raise FilesError.
+    Pass `write` exactly `next_write_size` bytes each time except the last, then call `finish`. Both methods raise FilesError.
     """
 
     def __init__(self, files: FileService, lease: int, replication: int, block_size: int) -> None:

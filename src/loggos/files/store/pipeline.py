@@ -105,7 +105,7 @@ class WritePipeline:
 
 
 class PipelineFactory:
-    """Chooses the nodes for each block and opens its pipeline."""
+    """Creates the write pipeline of each block: it chooses data nodes for the replicas, and allocates the block on them."""
 
     PIPELINE: ClassVar[type[WritePipeline]] = WritePipeline
 

@@ -89,7 +89,7 @@ class SmallFilePacker:
                 self._close()
 
     def retire(self) -> None:
-        """Finalize the current block, at once or after the batch that is being written. Later files go into another one."""
+        """Close the block that currently collects small files, once any running write has ended. Later files go into another."""
         self._retired = self._lease
         self.close_if_idle()
 

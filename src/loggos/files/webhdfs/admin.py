@@ -21,7 +21,10 @@ from loggos.files.webhdfs.http import HttpResponse
 
 
 class _BlockCounts(NamedTuple):
-    """Block statistics by node. `needed` counts the blocks that would be under-replicated without the node."""
+    """Per-node totals for the admin report: the number of blocks, their bytes, and the blocks that depend on each node.
+
+    `needed` counts the blocks that would be under-replicated without the node. `moving` lists the blocks that are being moved.
+    """
 
     blocks: Counter[int]
     used: Counter[int]

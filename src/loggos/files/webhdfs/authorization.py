@@ -37,7 +37,10 @@ class Authorizer:
         self.sessions = Sessions(files.context)
 
     async def serve(self, call: WebHdfsCall, dispatch: Callable[[WebHdfsCall], Awaitable[HttpResponse]]) -> HttpResponse:
-        """Return `dispatch(call)` if the request's user has the rights for it. Raises FilesError."""
+        """Authenticate and authorize the WebHDFS request `call`, and return the response that `dispatch(call)` produces.
+
+        Raises FilesError if the credentials are wrong or the user lacks a right.
+        """
         session = call.session = await self.sessions.authenticate(call)
         if call.op not in RIGHTS:
             raise unknown_operation(call)

@@ -111,12 +111,15 @@ class WebHdfsCall:
 
     @property
     def method(self) -> str:
-        """The HTTP method by which the operation is looked up. HEAD counts as GET, except after a redirect."""
+        """The HTTP method that, together with the parameter `op`, selects the WebHDFS operation.
+
+        HEAD counts as GET so that it gets the same redirect, but not in the second request, which follows that redirect.
+        """
         return "GET" if self.request.method == "HEAD" and SECOND_STEP not in self.params else self.request.method
 
     @property
     def grants(self) -> PathGrants | None:
-        """The grants of the user who sent this WebHDFS request, or None if the user needs none."""
+        """The path grants that restrict this request's user, or None if none do, as for an administrator or without security."""
         return self.session.grants if self.session is not None else None
 
     @property

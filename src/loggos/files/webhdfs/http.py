@@ -179,7 +179,7 @@ def _content_length(headers: dict[str, str]) -> int | None:
 
 @dataclass(slots=True)
 class HttpTraffic:
-    """The bytes that all connections of a server have received and sent."""
+    """Two counters for metrics: the bytes that all connections of an HTTP server have received and sent."""
 
     received_bytes: int = 0
     sent_bytes: int = 0

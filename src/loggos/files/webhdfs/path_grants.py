@@ -15,7 +15,7 @@ from loggos.security.grants import Grant, Operation, Principal, ResourceType, us
 
 
 class ListingFilter(NamedTuple):
-    """Which entries of a directory a user sees: with `is_allowlist` only those in `names`, and otherwise all others."""
+    """A filter that hides directory entries from a user: it shows only `names` if `is_allowlist`, and otherwise all but those."""
 
     names: frozenset[str]
     is_allowlist: bool
@@ -30,7 +30,10 @@ def _names_of(path: str) -> tuple[str, ...]:
 
 
 class PathGrants:
-    """The grants on files of a user who is not an administrator. A user who may delete something also gets its own trash."""
+    """Decides what a user who is not an administrator may do with each file path, from that user's allow and deny grants.
+
+    A user who may delete anything also gets full rights on its own trash directory, because clients delete by moving there.
+    """
 
     def __init__(self, principal: Principal) -> None:
         grants = [grant for grant in principal.grants if grant.resource is ResourceType.FILE]
@@ -42,7 +45,7 @@ class PathGrants:
             self._by_path.setdefault(grant.name, []).append(grant)
 
     def _covering(self, path: str) -> Iterator[Grant]:
-        """Yield the grants on the path, and the prefix grants on its ancestors."""
+        """Yield the user's grants that apply to `path`: those on the path itself, and those on an ancestor's whole subtree."""
         for name in _names_of(path):
             yield from self._by_path.get(name, ())
             while name != "/":
@@ -70,7 +73,7 @@ class PathGrants:
         )
 
     def allows_part_of_tree(self, operation: Operation, path: str) -> bool:
-        """Return False if the operation is certainly allowed neither on the path nor on anything below it."""
+        """Return whether the user's grants may allow `operation` on `path` or on anything below it. Only False is certain."""
         covering = [grant for grant in self._covering(path) if grant.applies_to(operation)]
         if any(grant.is_deny and grant.is_prefix for grant in covering):
             return False

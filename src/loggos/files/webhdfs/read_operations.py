@@ -56,7 +56,7 @@ def _is_filtered(call: WebHdfsCall) -> bool:
 
 
 def _visible_page(call: WebHdfsCall, directory: Directory, after: str) -> list[tuple[str, Inode]]:
-    """Return one page of the entries that the caller's grants let it see. The work does not grow with the directory."""
+    """Return a page of (name, inode) pairs of `directory` after the name `after`, without those that the user's grants hide."""
     assert call.grants is not None
     names, is_allowlist = call.grants.listing_filter(call.path)
     if is_allowlist:

@@ -20,7 +20,10 @@ ALTER, DESCRIBE = Operation.ALTER, Operation.DESCRIBE
 
 
 class MissingRight(NamedTuple):
-    """What a user lacks: `needs` completes the sentence "the user needs ...", and is about `path`."""
+    """The result of a failed authorization check: a right on `path` that the user lacks.
+
+    `needs` is the text that completes "the user needs ..." in the error message.
+    """
 
     needs: str
     path: str
@@ -85,7 +88,11 @@ def _delete(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
 
 
 def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    """A rename must neither make data readable that was not, nor move data out from under a deny."""
+    """Yield the rights that the user lacks for a RENAME, which needs DELETE on the source and CREATE on the target.
+
+    Overwriting needs WRITE too. A rename must also neither make unreadable data readable, nor move data out of the reach of a
+    deny grant.
+    """
     target = write_operations.rename_target(call)
     yield from _tree(grants, DELETE, call.path)
     yield from _tree(grants, CREATE, target)

@@ -1,4 +1,4 @@
-"""What a secured node knows about the client of one WebHDFS connection."""
+"""The cached sign-in of one WebHDFS connection on a node with security turned on: its user and that user's rights."""
 
 from __future__ import annotations
 

@@ -40,7 +40,10 @@ class _Attempt(NamedTuple):
 
 
 class Sessions:
-    """Keeps the session of each connection, and closes the connection when its user's rights change (safety rule 37)."""
+    """Authenticates WebHDFS requests, and caches the result for each HTTP connection.
+
+    It closes a connection when its user's rights change (safety rule 37).
+    """
 
     def __init__(self, context: FilesContext) -> None:
         self._access = context.access
@@ -49,7 +52,11 @@ class Sessions:
         self._sessions: dict[HttpConnection, Session] = {}
 
     async def authenticate(self, call: WebHdfsCall) -> Session:
-        """Return the session for the request's credentials. Raises FilesError, after a delay if the credentials are wrong."""
+        """Check the credentials of a WebHDFS request, and return its user and rights, which are cached per connection.
+
+        Raises FilesError if they are missing although required, or wrong; in the second case after a delay, to slow down
+        guessing.
+        """
         connection = call.request.connection
         token = call.text("delegation")
         header = call.request.headers.get("authorization", "")
@@ -105,6 +112,6 @@ class Sessions:
         return session
 
     def end(self, connection: HttpConnection) -> None:
-        """Forget a connection's session, if it has one."""
+        """Forget the cached sign-in of an HTTP connection, if it has one."""
         if (session := self._sessions.pop(connection, None)) is not None:
             self._access.untrack(session.tracked)

@@ -68,7 +68,10 @@ async def rename(call: WebHdfsCall) -> HttpResponse:
 
 
 async def _check_overwritable(call: WebHdfsCall, path: str) -> None:
-    """Make the checks that CREATE makes before it overwrites a file, for a client that publishes an upload by renaming it."""
+    """Raise FilesError if a file at `path` is being uploaded, or if the user may not write it.
+
+    A client may publish an upload by renaming it onto `path`. This applies the checks of an overwriting CREATE to that rename.
+    """
     await call.files.read_barrier()
     if isinstance(file := checks.resolve_for_write(call.machine.tree, call.by, path).node, File):
         call.machine.leases.check_not_leased(file, path, "CREATE_FILE")
@@ -83,9 +86,9 @@ async def delete(call: WebHdfsCall) -> HttpResponse:
 
 
 async def _check_deletable(call: WebHdfsCall) -> None:
-    """Check that the caller may delete a whole subtree.
+    """Raise FilesError unless the user may delete the whole subtree at the request's path.
 
-    The caller needs full access to every non-empty directory in it, and no entry may be protected by a sticky bit or by its mode.
+    The user needs rwx on every non-empty directory in it, and each entry must be removable, which a sticky bit can prevent.
     """
     if call.by.is_super:
         return
