@@ -128,7 +128,7 @@ def measure_streams(source: Path, directory: Path, seconds: float) -> Metrics:
 
 
 def measure_failover(source: Path, directory: Path, seconds: float) -> Metrics:
-    """Measure the gaps in znode writes and in acknowledged records after a node is killed."""
+    """Return the ms that writes stall after a ZooKeeper leader or a Kafka broker is killed, with the Loggos code in `source`."""
     nodes = Nodes(directory / "nodes", revive=True)
     nodes.source = source
     measured = failover.FailoverResult(nodes)

@@ -149,7 +149,10 @@ def load_classes() -> tuple[Any, Any, Any]:
 
 
 def apply(path: Path) -> None:
-    """Apply the recorded log several times. Print the CPU seconds of the fastest pass, the last index and the digest."""
+    """Apply the log commands in the file `path` to a fresh znode state machine several times, as a benchmark.
+
+    Print the CPU seconds of the fastest pass, the last log index, and a checksum by which two commits' results are compared.
+    """
     import loggos
     from loggos.base.ids import Slot
 
@@ -179,7 +182,10 @@ def apply(path: Path) -> None:
 
 
 def time_apply(source: Path, log: Path) -> tuple[float, str]:
-    """Apply the recorded log with the code in the directory `source`. Return the CPU seconds, and the final index and digest."""
+    """Time how long the Loggos code in the directory `source` takes to apply the commands in the file `log`.
+
+    Return the CPU seconds, and a string with the last log index and a checksum, which must be equal for all commits.
+    """
     environment = {**os.environ, "PYTHONPATH": str(source), "PYTHONHASHSEED": "0"}
     command = [sys.executable, "-P", __file__, "--apply", str(log)]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
@@ -188,7 +194,7 @@ def time_apply(source: Path, log: Path) -> tuple[float, str]:
 
 
 def compare(against: str, pairs: int, batches: int) -> float:
-    """Time the recorded log with this checkout and with the commit `against`, and return this checkout's slowdown in percent."""
+    """Return how many percent more CPU this checkout needs than the commit `against` to apply a synthetic log of znode writes."""
     with tempfile.TemporaryDirectory(prefix="loggos-apply-") as directory:
         other = Path(directory) / "other"
         log = Path(directory) / "log"

@@ -32,7 +32,7 @@ PORT_RANGE: Final = range(20_000, 32_000, PORTS_PER_NODE * NODES)  # below Linux
 
 
 class ClusterError(LoggosError):
-    """A cluster did not start, did not recover, or did not report its state."""
+    """The exception for a benchmark's cluster that did not start, did not recover from a fault, or did not report its status."""
 
 
 def free_base_port(taken: Sequence[int] = ()) -> int:
@@ -205,7 +205,7 @@ class Cluster(ABC):
         return sum(cpu_seconds(process) for pid in pids for process in process_tree(pid))
 
     def stop(self) -> None:
-        """Stop every process that `start` or `restart` started. A process that does not exit in time gets SIGKILL."""
+        """Stop all of the cluster's processes, with SIGKILL for any that has not exited after BENCH_STOP_DEADLINE_S seconds."""
         processes = [process for pid in self.terminate() for process in process_tree(pid)]
         _, alive = psutil.wait_procs(processes, timeout=BENCH_STOP_DEADLINE_S)
         for process in alive:

@@ -99,7 +99,10 @@ class CoordinationResult:
 
 
 def run(options: CoordinationOptions) -> Report:
-    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
+    """Measure znode throughput and latency on Loggos and on ZooKeeper, and return the benchmark report.
+
+    Raises ConfigError if it cannot start. Later failures are listed in the report.
+    """
     chosen = select_workloads(options.only)
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
     report = Report(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
@@ -307,7 +310,7 @@ def fill_report(
 
 
 def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
-    """Return one table row per system for a workload."""
+    """Return the benchmark report's rows for the workload `scenario`: the throughput, latency and CPU use of each system."""
     rates = [item.median(scenario.key, "ops_per_s") for item in measured]
     ratio, verdict = compare(rates, scenario.goal)
     rows: list[tuple[str, ...]] = []

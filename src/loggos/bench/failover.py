@@ -47,7 +47,7 @@ GOALS_MS: Final = {"kill": (200.0, 500.0), "pause": (1500.0, 1500.0), "cut": (15
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailoverOptions:
-    """The settings of a run.
+    """The settings of the benchmark that measures how long writes stall when the leader fails.
 
     `rounds` is the number of faults, and `hold_s` is the duration of a pause or network partition. `size` is the number of znodes
     to create first. `is_flooded` adds a Kafka producer that saturates the same Loggos nodes.
@@ -144,7 +144,10 @@ class WritersProcess:
 
 
 def run(options: FailoverOptions) -> Report:
-    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
+    """Measure how long writes stall when the leader fails, on Loggos and on ZooKeeper, and return the benchmark report.
+
+    Raises ConfigError if it cannot start. Later failures are listed in the report.
+    """
     if options.fault not in FAULTS:
         raise ConfigError(f"unknown fault {options.fault!r}: choose among {', '.join(FAULTS)}")
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)

@@ -230,7 +230,10 @@ async def report_progress(tally: Tally) -> None:
 
 
 async def write_until_closed(spec: WritersSpec, emit: Callable[[dict[str, Any]], None], closed: asyncio.Event) -> None:
-    """Run all writers until `closed` is set, and emit their events."""
+    """Run the ZooKeeper clients that `spec` describes, which write continuously until `closed` is set.
+
+    `emit` is called with progress events, with each long gap between acknowledged writes, and finally with the write counts.
+    """
     tally = Tally(spec, emit)
     writers = [Writer(spec, number, tally) for number in range(spec.writers)]
     tally.last = time.monotonic()

@@ -1,4 +1,4 @@
-"""Measures how often forecasts hold on real series.
+"""Measures how often the capacity that a load forecast recommends covers the actual peak, on real time series.
 
     python -m loggos.bench.forecast_calibration NAB/data/real* prophet/examples
 

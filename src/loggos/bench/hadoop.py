@@ -63,7 +63,10 @@ class Hadoop:
 
 
 class Hdfs:
-    """An HDFS cluster of one NameNode and several DataNodes, on 2 + 3·`datanodes` ports from `base_port`."""
+    """Starts and stops a local HDFS cluster of one NameNode and several DataNodes, for comparison with Loggos.
+
+    It uses consecutive ports from `base_port`: two for the NameNode, and three for each DataNode.
+    """
 
     label = "Apache Hadoop"
 

@@ -189,7 +189,10 @@ class LoggosCluster(Cluster):
         return next((child.pid for child in children if any(listens(process, port) for process in process_tree(child.pid))), None)
 
     def restart(self, node: int) -> None:
-        """Do nothing, because `loggos up --restart` restarts the node. Raises ClusterError if `revive` is not set."""
+        """Leave the restart of a killed node to `loggos up --restart`, which supervises the cluster and does that by itself.
+
+        Raises ClusterError if the cluster was created without `revive=True`, because nothing restarts the node then.
+        """
         if not self.revive:
             raise ClusterError("cannot restart a Loggos node: the cluster was not started with revive=True")
 

@@ -31,7 +31,7 @@ COLUMNS: Final = ("system", "znodes", "creates/s", "leader changes", "sessions",
 
 
 def title_suffix(size: int) -> str:
-    """Return the text to append to a report's title for a cluster with `size` znodes."""
+    """Return text such as ", with 1,000 znodes" to append to a benchmark report's title, or "" if `size` is 0."""
     return f", with {size:,} znodes" if size else ""
 
 

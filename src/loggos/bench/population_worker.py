@@ -37,7 +37,10 @@ SESSION_BATCH: Final = 200  # sessions that are opened concurrently
 
 
 class PopulationSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers of znodes and sessions to create. `children` is the number of znodes per parent."""
+    """The settings for filling a cluster before a benchmark: its servers, and how many znodes and idle sessions to create.
+
+    `children` is the number of znodes per parent.
+    """
 
     addresses: tuple[wire.Address, ...]
     znodes: int
@@ -49,7 +52,7 @@ class PopulationSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PopulateError(Exception):
-    """A request failed, or the cluster stopped replying."""
+    """The exception for a request that failed or timed out while a cluster was being filled with znodes and sessions."""
 
 
 def waiter_path(root: bytes, number: int) -> bytes:
@@ -145,7 +148,7 @@ class ZnodeCreator(asyncio.Protocol):
 
 
 class IdleSession(asyncio.Protocol):
-    """A session that only stays alive, moving to the next server when its connection breaks."""
+    """A ZooKeeper client that keeps a session open with pings, as background load. It changes servers on a disconnect."""
 
     def __init__(self, spec: PopulationSpec, number: int) -> None:
         self.spec = spec

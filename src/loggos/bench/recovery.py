@@ -43,7 +43,7 @@ BEHIND_WRITES: Final = 4 * LOG_TAIL_BYTES // len(BEHIND_VALUE)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryOptions:
-    """The settings of a run.
+    """The settings of the benchmark that measures how a follower catches up after a restart, a wipe or a long pause.
 
     `size` is the number of znodes, with `children` per parent. `busy_disk` adds a process that writes and syncs on the same disk.
     `progress` is called with each progress line.
@@ -60,7 +60,7 @@ class RecoveryOptions:
 
 @dataclass(slots=True)
 class Recovery:
-    """One recovery of a follower: its duration, the node's resident memory before it, and the peak memory during it."""
+    """The measurements of one follower catching up after a fault: the seconds it took, and its memory before and at the peak."""
 
     what: str
     seconds: float
@@ -79,7 +79,10 @@ class RecoveryResult:
 
 
 def run(options: RecoveryOptions) -> Report:
-    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
+    """Measure the time and memory that a follower needs to catch up after a fault, and return the benchmark report.
+
+    Raises ConfigError if it cannot start. Later failures are listed in the report.
+    """
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
     busy = ", on a busy disk" if options.busy_disk else ""
     report = Report(f"recovery: a follower comes back to {options.size:,} znodes{busy}")
@@ -106,7 +109,10 @@ def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report
 
 
 def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
-    """Return the clusters to measure. Each node is a separately started process, so that its directory can be wiped."""
+    """Return the Loggos and ZooKeeper clusters that `options` selects, with their data under `home`, without starting them.
+
+    Each node is a separately started process, so that the benchmark can kill it and wipe its directory.
+    """
     found: list[ProcessPerNode] = [NodeProcesses(home / "loggos")] if options.loggos else []
     if options.peer == "zookeeper":
         found.append(ZooKeeperCluster(home / "zookeeper", base_port=free_base_port([one.base_port for one in found])))
@@ -178,7 +184,7 @@ def wipe(cluster: ProcessPerNode, node: int) -> None:
 
 
 def leave_behind(cluster: ProcessPerNode, node: int) -> None:
-    """Pause a node while the others commit more than they keep in memory, and then resume it."""
+    """Pause a node while the others commit more log entries than they keep in memory, and then resume it."""
     reset_peak(process_of(cluster, node))
     cluster.pause(node)
     try:

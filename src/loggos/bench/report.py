@@ -29,7 +29,7 @@ DURATION_OPTIONS: Final = ("--seconds", "--warmup", "--repeats", "--rounds")
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A titled table of formatted cells."""
+    """A table of a benchmark report: its title, its column headings, and its rows of formatted text."""
 
     title: str
     columns: tuple[str, ...]

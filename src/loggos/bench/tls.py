@@ -1,7 +1,7 @@
-"""Measures what security costs: the nodes' CPU time with TLS and a user, over that without, and a storm of TLS clients.
+"""Benchmarks the cost of security: CPU time with and without TLS and sign-in, and many TLS clients connecting together.
 
 Two clusters of three nodes run side by side, and take turns in every round. The secured one serves a user without the role
-`admin`, so that every request is also checked against grants.
+`admin`, so that every request's permissions are checked too.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class System(NamedTuple):
-    """A running cluster and its client. A secured one also has the profiles of the user and of the administrator."""
+    """A handle on one of the two running clusters that the TLS benchmark compares: its pid, its addresses and a client.
+
+    For the secured cluster, `profile` and `admin` hold the credentials of an ordinary user and of the administrator.
+    """
 
     pid: int
     addresses: list[str]
@@ -115,7 +118,10 @@ async def _close_sessions(connections: list[Connection]) -> None:
 
 
 def _znode_requests(operation: int, body: bytes, count: int) -> Callable[[System, float], float]:
-    """Return a workload in which each of CLIENTS sessions sends `count` requests, one at a time."""
+    """Return a benchmark function that sends one ZooKeeper request repeatedly, and returns the cluster's CPU seconds for that.
+
+    Each of CLIENTS sessions sends it `count` times, one at a time. The function's argument `share` scales that count.
+    """
 
     async def repeat(connection: Connection, times: int) -> None:
         for xid in range(1, times + 1):
@@ -134,7 +140,9 @@ def _znode_requests(operation: int, body: bytes, count: int) -> Callable[[System
 
 
 def _cpu_of(work: Callable[[System, int], object], size_bytes: int) -> Callable[[System, float], float]:
-    """Return a benchmark function that runs `work` on a fraction of `size_bytes`, and returns the cluster's CPU seconds for it.
+    """Return a benchmark function that calls `work(system, size)`, and returns the CPU seconds that the cluster used meanwhile.
+
+    `size` is `size_bytes` times the function's argument `share`, which scales the benchmark down.
     """
 
     def measure(system: System, share: float) -> float:
@@ -201,7 +209,10 @@ def _leader_changes(system: System) -> int:
 
 
 def run(options: workspace.SuiteOptions) -> Report:
-    """Run the benchmark. Failures during the measurement are listed in the report's problems."""
+    """Compare the CPU use of a cluster with TLS and sign-in to that of one without, and return the benchmark report.
+
+    It also times many clients that connect simultaneously. Failures during the measurement are listed in the report.
+    """
     report = Report("security: CPU of three nodes with TLS and a user, over that without")
     raise_descriptor_limit()
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:

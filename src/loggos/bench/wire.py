@@ -40,7 +40,7 @@ SET_DATA_REPLY_BYTES: Final = REPLY_HEAD_BYTES + STAT_BYTES
 
 
 class WireError(Exception):
-    """A server's reply violates the ZooKeeper protocol, or is not the expected one."""
+    """The exception for a server's reply that violates the ZooKeeper protocol, or has an unexpected error code or content."""
 
 
 def connect_request(timeout_ms: int, session: int = 0, password: bytes = NO_PASSWORD, last_zxid: int = 0) -> bytes:

@@ -80,7 +80,10 @@ class JobChapter:
         self._victim = 0
 
     def run(self) -> JobHistory:
-        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
+        """Store text files and run two MapReduce jobs on them under faults. Return their actual and expected outputs.
+
+        Raises TourError if a step times out.
+        """
         history = self.history
         environment = dict(os.environ)
         os.environ.update(LOGGOS_JOBS=str(self.directory / "jobs"), HADOOP_USER_NAME="tour")

@@ -1,4 +1,4 @@
-"""The history, the checks and the report section of the chapter on files and jobs."""
+"""Checks the results of the tour's demonstration of file storage and MapReduce jobs, and renders them as HTML."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def run_checks(history: JobHistory) -> list[CheckResult]:
 
 
 def job_body(history: JobHistory, checks: Sequence[CheckResult]) -> str:
-    """Return the HTML report's chapter on files and jobs."""
+    """Return the HTML section of the tour's report on its MapReduce jobs: the checks, the faults and the most common words."""
     intro = (
         f"{history.files:,} files of text, {history.size / 1e6:.1f} MB, were stored with three replicas. A word count and an "
         "inverted index ran over them while a block was corrupted on disk, and a worker and a node were killed."

@@ -9,7 +9,7 @@ from loggos.jobs.model import job
 
 
 class WordCount:
-    """Counts the occurrences of each word."""
+    """A sample MapReduce job that counts the occurrences of each word."""
 
     format = "bytes"
     combine = sum
@@ -22,7 +22,7 @@ class WordCount:
 
 
 class InvertedIndex:
-    """Lists the files in which each word occurs."""
+    """A sample MapReduce job that lists the files in which each word occurs."""
 
     format = "bytes"
 

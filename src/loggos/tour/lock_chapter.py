@@ -54,9 +54,9 @@ STARTS: Final = (0.10, 0.30, 0.50, 0.70)  # the share of the work after which ea
 
 
 class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The size of the lock chapter's workload.
+    """The settings of the tour's demonstration in which worker processes increment a shared counter under a ZooKeeper lock.
 
-    `total` is the number of counter increments. A worker makes at most `holding_max` of them each time that it holds the lock.
+    `total` is the number of increments. A worker makes at most `holding_max` of them each time that it holds the lock.
     `session_s` is the workers' session timeout.
     """
 
@@ -91,7 +91,7 @@ class LockChapter:
 
     # --- records from the workers -----------------------------------------------------------------------------------------------
     def receive(self, record: Record) -> None:
-        """Add an event that a worker reported, such as an increment, to the chapter's history and to records.jsonl."""
+        """Save an event that a worker process reported, such as a lock acquisition, in memory and in the file records.jsonl."""
         self._records.write(encode_record(record) + b"\n")
         self._lists_by_type[type(record)].append(record)
         if isinstance(record, Increment):
@@ -100,7 +100,10 @@ class LockChapter:
 
     # --- the run ---
     def run(self) -> LockHistory:
-        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
+        """Let worker processes increment a shared counter under a lock while faults are injected, and return the recorded events.
+
+        Raises TourError if a step times out.
+        """
         try:
             seconds = self.nodes.start()
             leader = self.wait(self.nodes.find_leader, "a leader")
@@ -125,14 +128,14 @@ class LockChapter:
         return self.history
 
     def stop(self) -> None:
-        """Stop every process of this run."""
+        """Stop the worker processes and the cluster's nodes, and close the file of recorded events."""
         with ignoring_signals(), ExitStack() as stack:
             stack.callback(self._records.close)
             stack.callback(self.nodes.stop)
             stack.callback(self.workers.stop)
 
     def create_counter(self) -> None:
-        """Create the znodes of the lock and the counter."""
+        """Create the znodes of the workers' lock and of the shared counter that they increment under it, starting at 0."""
         with client_of(self.nodes.hosts(), self.options.session_s) as client:
             client.create(TOUR_PATH)
             client.create(LOCK_PATH)
@@ -182,7 +185,7 @@ class LockChapter:
         self.wait_for_workers(fault)
 
     def pause_leader(self) -> None:
-        """Pause the leader until another node is elected, then resume it as a stale leader."""
+        """Pause the cluster's leader with SIGSTOP until another is elected, then resume it and wait until it has caught up."""
         node = self.wait(self.nodes.find_leader, "a leader")
         fault = self.record_leader_fault("pause leader", node)
         self.nodes.pause(node)
@@ -219,7 +222,7 @@ class LockChapter:
         self.wait_for_workers(fault)
 
     def record_leader_fault(self, kind: str, node: int) -> Fault:
-        """Add a fault of this kind, which starts now on the leader `node`, to the chapter's history, and return it."""
+        """Record that the tour is now injecting a fault of this `kind` into the leader `node`, and return the `Fault` record."""
         fault = Fault(kind=kind, target=f"node {node}", at=time.monotonic(), leader_before=node)
         self.history.faults.append(fault)
         return fault
@@ -235,7 +238,7 @@ class LockChapter:
         self.screen.event(f"node {fault.leader_after} leads")
 
     def has_caught_up(self, node: int) -> bool:
-        """Return whether the node is serving, and has applied everything that the leader had when this check started."""
+        """Return whether `node` accepts ZooKeeper sessions, and has applied the log at least up to the leader's current index."""
         leader = self.nodes.find_leader()
         wanted = self.nodes.status(leader).get("index", 0) if leader else None
         mine = self.nodes.status(node)

@@ -30,13 +30,13 @@ class CheckResult(NamedTuple):
 
 
 def in_order(history: LockHistory) -> list[Increment]:
-    """Return the counter increments that the cluster accepted, ordered by the value that they wrote."""
+    """Return the accepted increments of the workers' shared counter, ordered by the value that they wrote."""
     return sorted(history.increments, key=lambda record: (record.after, record.at))
 
 
 # --- no stale increment was accepted ---
 def tokens_that_went_back(history: LockHistory) -> Iterator[str]:
-    """Yield an error message for each counter increment with a lower fencing token than the increment before it."""
+    """Yield an error message for each increment of the workers' shared counter whose fencing token is below the previous one."""
     ordered = in_order(history)
     for earlier, later in pairwise(ordered):
         if later.token < earlier.token:
@@ -47,7 +47,7 @@ def tokens_that_went_back(history: LockHistory) -> Iterator[str]:
 
 
 def commits_out_of_order(history: LockHistory) -> Iterator[str]:
-    """Yield an error message wherever the zxids of the counter's writes contradict the order of their values."""
+    """Yield an error message wherever a higher value of the workers' shared counter was not written at a higher zxid."""
     ordered = [record for record in in_order(history) if record.mzxid]
     for earlier, later in pairwise(ordered):
         if later.mzxid <= earlier.mzxid:
@@ -87,7 +87,10 @@ def describe_stale(stale: StaleWrite) -> str:
 
 # --- none lost, none doubled ---
 def values_not_once(history: LockHistory) -> Iterator[str]:
-    """Yield an error message for each counter value that was not written exactly once."""
+    """Yield an error message for each value from 1 to `history.total` that the workers' shared counter did not get exactly once.
+
+    Values outside that range are reported too.
+    """
     seen = Tally(record.after for record in history.increments)
     for value in range(1, history.total + 1):
         if seen[value] != 1:
@@ -97,7 +100,7 @@ def values_not_once(history: LockHistory) -> Iterator[str]:
 
 
 def steps_not_one(history: LockHistory) -> Iterator[str]:
-    """Yield an error message for each write that did not add exactly 1 to the counter."""
+    """Yield an error message for each accepted write that did not add exactly 1 to the workers' shared counter."""
     for record in history.increments:
         if record.after != record.before + 1:
             yield f"worker {record.worker} went from {record.before} to {record.after}"
@@ -111,7 +114,10 @@ def sequences_twice(history: LockHistory) -> Iterator[str]:
 
 
 def final_values_wrong(history: LockHistory) -> Iterator[str]:
-    """Yield an error message for each node whose final counter value or znode version differs from the planned total."""
+    """Yield an error message for each node on which the workers' shared counter did not end at `history.total`.
+
+    Both the value and the version of its znode must equal that number of increments.
+    """
     for replica in history.replicas:
         if (replica.value, replica.version) != (history.total, history.total):
             yield f"node {replica.node} holds {replica.value} after {replica.version} writes, not {history.total} after as many"
@@ -120,7 +126,7 @@ def final_values_wrong(history: LockHistory) -> Iterator[str]:
 
 
 def none_lost(history: LockHistory) -> CheckResult:
-    """Check that every increment was applied exactly once."""
+    """Return a check result that says whether every increment of the workers' shared counter was applied exactly once."""
     title = "None was lost and none was doubled"
     problems = [*values_not_once(history), *steps_not_one(history), *sequences_twice(history), *final_values_wrong(history)]
     if problems:
@@ -163,7 +169,7 @@ def tokens_increase(history: LockHistory) -> CheckResult:
 
 # --- replicas agree ---
 def replicas_equal(history: LockHistory) -> CheckResult:
-    """Check that all nodes ended with the same log and the same state."""
+    """Return a check result that says whether all nodes ended at the same log position and with the same state checksums."""
     title = "All replicas are equal"
     states = list(dict.fromkeys((r.slot, r.index, r.digest, r.token, r.full_slot, r.full_digest) for r in history.replicas))
     details = "; ".join(f"node {replica.node}: {describe_state(replica)}" for replica in history.replicas)
@@ -184,7 +190,10 @@ def describe_state(replica: Replica) -> str:
 
 # --- the faults were real ---
 def faults_missing(history: LockHistory) -> Iterator[str]:
-    """Yield an error message for each planned fault that is missing, did not occur under load, or did not change the leader."""
+    """Yield an error message for each kill or pause that the tour planned but did not inject, or injected while no work ran.
+
+    A fault that was aimed at the leader is also reported if no other leader was elected.
+    """
     caused = Tally(fault.kind for fault in history.faults)
     for kind, wanted in FAULTS_WANTED.items():
         if caused[kind] != wanted:

@@ -1,4 +1,4 @@
-"""Computes throughput, lock waits and availability gaps from the history of the lock chapter.
+"""Computes throughput, lock waits and outages for the tour's workers, which increment a shared counter under a lock.
 
 Percentiles use the nearest-rank method without interpolation, so every number that is shown was actually measured.
 """
@@ -23,7 +23,7 @@ class Gap(NamedTuple):
 
 
 class Percentiles(NamedTuple):
-    """The p50, p99 and maximum of `number` values."""
+    """A summary of measurements such as latencies: their median, 99th percentile and maximum, and how many there were."""
 
     p50: float
     p99: float
@@ -37,12 +37,15 @@ def percentiles(values: Sequence[float]) -> Percentiles:
 
 
 def increment_times(history: LockHistory) -> list[float]:
-    """Return the times at which increments were accepted, in ascending order."""
+    """Return the sorted times at which the cluster accepted the workers' increments of their shared counter."""
     return sorted(record.at for record in history.increments)
 
 
 def waits(history: LockHistory) -> list[float]:
-    """Return the seconds that workers waited for the lock, for each acquisition that was followed by a counter increment."""
+    """Return the seconds from requesting the lock to getting it, for each acquisition in which a worker did some work.
+
+    The work is incrementing a shared counter. Other acquisitions, as when the counter is at its limit, are not typical waits.
+    """
     return [holding.acquired - holding.asked for holding in history.holdings if holding.increments]
 
 
@@ -59,13 +62,13 @@ def longest_gap(times: Sequence[float], begin: float, end: float) -> float:
 
 
 def gaps(history: LockHistory) -> list[Gap]:
-    """Return, for each injected fault in order, the longest time without a counter increment."""
+    """Return each injected fault in order, with the longest time for which it kept all workers from writing under their lock."""
     times = increment_times(history)
     return [Gap(fault, longest_gap(times, fault.at, fault.workers_resumed_at)) for fault in history.faults]
 
 
 def failover_gaps(history: LockHistory) -> list[Gap]:
-    """Return the longest time without a counter increment for each fault that killed or paused the leader."""
+    """Return each kill or pause of the leader, with the longest time for which it kept all lock workers from writing."""
     return [gap for gap in gaps(history) if gap.fault.kind in LEADER_FAULTS]
 
 

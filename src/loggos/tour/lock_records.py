@@ -49,7 +49,7 @@ class Increment(msgspec.Struct, frozen=True, tag=True):
 
 
 class RejectedWrite(msgspec.Struct, frozen=True, tag="Refusal"):
-    """A write that the server rejected definitively."""
+    """A worker's report that the cluster rejected its increment of the shared counter, so that it was certainly not applied."""
 
     worker: int
     sequence: int
@@ -96,7 +96,10 @@ class StaleWrite(msgspec.Struct, frozen=True, tag="Stale"):
 
 
 class WorkerFinished(msgspec.Struct, frozen=True, tag="Finished"):
-    """A worker's report that the counter has reached its final value. `sessions` is the number of sessions that it used."""
+    """A worker's report that it has finished, because the counter that all workers increment has reached its target value.
+
+    `sessions` is the number of ZooKeeper sessions that it used.
+    """
 
     worker: int
     at: float
@@ -125,7 +128,7 @@ class Fault(msgspec.Struct, kw_only=True):
 
 
 class Replica(msgspec.Struct, frozen=True):
-    """A node's final state: its log position and checksums, and the counter as a client reads it from this node."""
+    """A record of one node's final state, for comparing nodes: its log position, checksums and the workers' shared counter."""
 
     node: int
     slot: int
@@ -139,7 +142,7 @@ class Replica(msgspec.Struct, frozen=True):
 
 
 class LockHistory(msgspec.Struct, kw_only=True):
-    """Everything that the lock chapter recorded: the workers' events, the injected faults and the nodes' final states."""
+    """The record of the tour's demonstration of a lock: the workers' events, the injected faults and the nodes' final states."""
 
     total: int
     workers: int

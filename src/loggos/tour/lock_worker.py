@@ -292,7 +292,7 @@ def rejection_reason(results: list[Any]) -> str | None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Parse the arguments, connect, and run the worker."""
+    """Run a worker process that increments a shared counter znode under a ZooKeeper lock, and return its exit code."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--hosts", required=True)
     for name in ("number", "total", "limit", "holding-max"):

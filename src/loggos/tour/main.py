@@ -47,7 +47,7 @@ class TourSizes(NamedTuple):
 
 
 class ChapterResult(NamedTuple):
-    """A chapter's exit code, and its part of the report, which may be empty."""
+    """The result of one chapter of the guided tour: its exit code, its checks, and its HTML for the report, if any."""
 
     code: int
     body: str
@@ -65,7 +65,7 @@ class ChapterResult(NamedTuple):
 
 
 def run(chapter: int | None = None, report: Path = Path("tour-report.html"), sizes: TourSizes = TourSizes()) -> int:
-    """Run one chapter, or all by default, and return the exit code."""
+    """Run one chapter of the guided tour, or all by default, write the HTML report to `report`, and return the exit code."""
     if chapter is not None and chapter not in CHAPTERS:
         known = ", ".join(f"{number} ({title})" for number, (title, _) in CHAPTERS.items())
         raise ConfigError(f"there is no chapter {chapter}: there is {known}")
@@ -105,7 +105,7 @@ def machine_facts() -> dict[str, str]:
 
 
 def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
-    """Run the lock chapter."""
+    """Run the tour's demonstration of a ZooKeeper lock under faults, and return its exit code, checks and HTML report section."""
     options = sizes.lock
     title = CHAPTERS[number][0]
     screen.title(f"Chapter {number}: {title}")
@@ -121,7 +121,10 @@ def lock_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes
 
 
 def in_directory(screen: TourScreen, run_chapter: Callable[[Path], ChapterOutput]) -> ChapterResult:
-    """Call `run_chapter` with a temporary directory, which is kept for inspection if the chapter fails."""
+    """Call `run_chapter` with a temporary directory, and return the exit code, checks and HTML of that chapter of the tour.
+
+    The directory is kept for inspection if the chapter fails, and deleted otherwise.
+    """
     directory = Path(tempfile.mkdtemp(prefix="loggos-tour-"))
     code = EXIT_FAILED
     body = ""
@@ -143,7 +146,10 @@ def in_directory(screen: TourScreen, run_chapter: Callable[[Path], ChapterOutput
 
 
 def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
-    """Run the planning chapter, or skip it if numpy or scipy is missing."""
+    """Run the tour's demonstration of capacity planning and load balancing, and return its exit code, checks and HTML section.
+
+    It is skipped if numpy or scipy is missing.
+    """
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
     try:
         from loggos.tour import planning_chapter as chapter
@@ -159,7 +165,10 @@ def planning_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourS
 
 
 def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
-    """Run the streams chapter, or skip it if confluent-kafka is missing."""
+    """Run the tour's demonstration of a Kafka topic under faults, and return its exit code, checks and HTML report section.
+
+    It is skipped if confluent-kafka is missing.
+    """
     screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
     try:
         from loggos.tour.stream_chapter import StreamChapter
@@ -191,7 +200,7 @@ def stream_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSiz
 
 
 def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
-    """Run the chapter on files and jobs."""
+    """Run the tour's demonstration of files and MapReduce under faults, and return its exit code, checks and HTML section."""
     from loggos.tour import job_checks
     from loggos.tour.job_chapter import JobChapter
     from loggos.tour.sample_text import lines
@@ -211,7 +220,7 @@ def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes)
 
 
 def software() -> dict[str, str]:
-    """Return the software versions and settings for the report."""
+    """Return the software versions, the cluster's settings and the current time, as labelled text for the tour's report."""
     return {
         "software": f"Loggos {__version__}, Python {platform.python_version()}, kazoo {version('kazoo')}",
         "cluster": "3 nodes, defaults of `loggos node`: fdatasync by a quorum before every acknowledgement",
@@ -220,7 +229,7 @@ def software() -> dict[str, str]:
 
 
 def show(screen: TourScreen, history: LockHistory, checks: list[CheckResult]) -> None:
-    """Print the lock chapter's measurements, and one line per check."""
+    """Print the results of the tour's lock demonstration: throughput, lock waits, the outage per fault, and each check."""
     waits = lock_metrics.percentiles(lock_metrics.waits(history))
     gaps = lock_metrics.failover_gaps(history)
     failovers = lock_metrics.percentiles([gap.seconds for gap in gaps])

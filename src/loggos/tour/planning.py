@@ -64,7 +64,7 @@ class NodeLatency(NamedTuple):
 
 @dataclass(slots=True)
 class PlanningResults:
-    """All results of the planning chapter."""
+    """The results of the tour's planning demonstration: sizing advice, a capacity plan, and load balancing measurements."""
 
     advice: Advice
     plan: Plan
@@ -126,7 +126,7 @@ def simulated_node(plan: Plan) -> NodeLatency:
 
 
 def surviving_nodes(plan: Plan, nodes: int) -> int:
-    """Return how many of `nodes` remain after the worst failure that the plan must tolerate."""
+    """Return how many of `nodes` machines remain after the worst failure that the capacity `plan` is required to tolerate."""
     return min(survivors(nodes, plan.intent.site, case) for case in loss_cases(plan.intent.survive))
 
 
@@ -134,7 +134,10 @@ def surviving_nodes(plan: Plan, nodes: int) -> int:
 
 
 def run_checks(results: PlanningResults) -> list[CheckResult]:
-    """Check the load balancing experiment against its own counts and theory, and the capacity plan against a simulation."""
+    """Check the tour's load balancing measurements and its sample capacity plan, and return the result of each check.
+
+    The measurements are compared with the servers' request counts and with queueing theory, and the plan with a simulation.
+    """
     return [answered(results), fits_theory(results), keeps_objective(results), no_node_too_many(results)]
 
 
@@ -187,7 +190,7 @@ def keeps_objective(results: PlanningResults) -> CheckResult:
 
 
 def no_node_too_many(results: PlanningResults) -> CheckResult:
-    """Check that the plan has enough nodes, and that one node fewer would not be enough."""
+    """Check that the capacity plan in `results` has the fewest nodes that suffice after the failures it must tolerate."""
     chosen = results.plan.chosen
     least = chosen.binding.alive
     enough = surviving_nodes(results.plan, chosen.nodes)

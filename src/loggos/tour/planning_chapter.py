@@ -1,4 +1,4 @@
-"""Runs the planning chapter, and shows its advice, plan, policy comparison and checks in the terminal."""
+"""Runs the tour's demonstration of capacity planning and load balancing, and prints its results in the terminal."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from loggos.tour.screen import TourScreen
 
 
 def run(screen: TourScreen, load: LoadSpec) -> tuple[PlanningResults, list[CheckResult]]:
-    """Run the tour's planning chapter, and return its measurements and the results of its checks."""
+    """Compute a sample capacity plan, compare load balancing policies under `load`, and print the results on `screen`.
+
+    Return the measurements and the results of checking them.
+    """
     advice = planning.sample_advice()
     screen.line(f"  an application: {advice.needs.name}, {', '.join(advice.needs.uses)}", "dim")
     screen.event(f"advice: {advice.summary}")

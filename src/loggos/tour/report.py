@@ -52,7 +52,7 @@ def section(title: str, note: str, inner: str) -> str:
 
 
 def tiles(history: LockHistory) -> str:
-    """Return HTML boxes with the lock chapter's headline numbers: increments, throughput, lock wait and failover time."""
+    """Return HTML boxes with the totals of the tour's lock demonstration: writes, throughput, lock wait and failover time."""
     waits = lock_metrics.percentiles(lock_metrics.waits(history))
     failovers = [gap.seconds for gap in lock_metrics.failover_gaps(history)]
     shown = [
@@ -78,7 +78,7 @@ def check_list(checks: Sequence[CheckResult]) -> str:
 
 
 def throughput_plot(history: LockHistory) -> str:
-    """Return a plot of the increments per second, with the faults marked."""
+    """Return an SVG plot of the writes per second that the tour's workers made under their lock, with the faults marked."""
     marks = []
     for number, fault in enumerate(history.faults, 1):
         begin = fault.at - history.began
@@ -105,7 +105,7 @@ def fault_rows(history: LockHistory) -> list[tuple[str, ...]]:
 
 
 def wait_plot(history: LockHistory) -> str:
-    """Return a histogram of the waits for the lock."""
+    """Return an SVG histogram of how many milliseconds the tour's workers waited to acquire their ZooKeeper lock."""
     counts = lock_metrics.histogram([1000 * wait for wait in lock_metrics.waits(history)], WAIT_EDGES_MS)
     spans = pairwise(WAIT_EDGES_MS)
     names = [f"< {WAIT_EDGES_MS[0]}", *(f"{low:,}–{high:,}" for low, high in spans), f"≥ {WAIT_EDGES_MS[-1]:,}"]
@@ -140,7 +140,7 @@ def worker_rows(history: LockHistory) -> list[tuple[str, ...]]:
 
 
 def percentile_rows(history: LockHistory) -> list[tuple[str, ...]]:
-    """Return the table rows with the percentiles of lock waits and failover gaps."""
+    """Return two table rows with p50, p99 and maximum: for the workers' lock waits, and for outages after leader faults."""
     waits = lock_metrics.percentiles(lock_metrics.waits(history))
     failovers = lock_metrics.percentiles([gap.seconds for gap in lock_metrics.failover_gaps(history)])
     return [
@@ -155,7 +155,10 @@ def facts_list(facts: Mapping[str, str]) -> str:
 
 
 class ChapterSummary(NamedTuple):
-    """A chapter's line in the report's summary. `body` is its HTML, or "" if it was skipped or did not finish."""
+    """The data for one chapter in the tour's HTML report: its number, its title and a sentence on whether it passed.
+
+    `body` is its HTML, or "" if it was skipped or did not finish.
+    """
 
     number: int
     title: str
@@ -185,9 +188,10 @@ def with_summary(chapters: Sequence[ChapterSummary]) -> list[str]:
 
 
 def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[str]) -> str:
-    """Return the whole page.
+    """Return the tour's report as a complete HTML page.
 
-    `bodies` are the chapters, `facts` describe the machine and the software, and each of `commands` runs the tour.
+    `bodies` are the HTML sections of its chapters, `facts` describe the machine and the software, and `commands` are shell
+    commands that the page lists for running the tour again.
     """
     closing = [
         section("The machine", "", facts_list(facts)),
@@ -204,7 +208,7 @@ def check_section(checks: Sequence[CheckResult]) -> str:
 
 
 def lock_body(history: LockHistory, checks: Sequence[CheckResult]) -> str:
-    """Return the lock chapter as HTML."""
+    """Return the HTML section of the tour's report on its lock demonstration: the checks, throughput, faults and lock waits."""
     intro = (
         f"{history.workers} workers, each a process with a stock kazoo client, made {history.total:,} increments of one counter "
         f"under one lock, on {history.nodes} Loggos nodes on this machine. Every write carried its holder's token and was "

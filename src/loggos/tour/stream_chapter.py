@@ -78,7 +78,10 @@ class StreamChapter:
         self._copier: subprocess.Popen[bytes] | None = None
 
     def run(self) -> StreamHistory:
-        """Run the chapter, and return what it observed for the checks. Raises TourError if a step times out."""
+        """Send text through a Kafka topic under broker faults, copy the topic, and return what was acknowledged and read.
+
+        Raises TourError if a step times out.
+        """
         readers = [self._reader(TOPIC, "readers", self.history.read) for _ in range(READERS)]
         try:
             self.screen.event(f"three nodes serve after {self.brokers.start():.1f} s")

@@ -1,4 +1,4 @@
-"""The history and the checks of the streams chapter."""
+"""Checks that the tour's Kafka topic and its copy hold every input line exactly once, and that partitions kept their order."""
 
 from __future__ import annotations
 

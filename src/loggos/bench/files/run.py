@@ -40,7 +40,7 @@ class Operation(NamedTuple):
 
 
 class FileWorkload(NamedTuple):
-    """A file size, with the numbers of files and clients and the operations to measure."""
+    """A workload of the file system benchmark: a file size, the numbers of files and clients, and the operations to measure."""
 
     name: str
     size: int
@@ -76,7 +76,10 @@ class MeasuredSystem:
 
 
 def run(options: workspace.SuiteOptions) -> Report:
-    """Run the benchmark. Failures during the measurement are listed in the report's problems."""
+    """Measure the CPU cost of writing and reading files on Loggos and on HDFS, and return the benchmark report.
+
+    Failures during the measurement are listed in the report, and not raised.
+    """
     report = Report("files: three nodes, three replicas, WebHDFS in two steps")
     size = int(1_000 * options.share)
     small = Operation("CREATE", 20), Operation("OPEN", 20), Operation("OPEN", reuse_connection=True)

@@ -165,7 +165,10 @@ class _JobBenchmark:
 
 
 def run(options: workspace.SuiteOptions) -> Report:
-    """Run the benchmark. Failed commands and differing outputs are listed in the report's problems."""
+    """Time word count and sort on Loggos and on systems such as Hadoop and Spark, and return the benchmark report.
+
+    Failed commands and differing outputs are listed in the report, and not raised.
+    """
     report = Report("jobs: word count and sort on local files, two workers")
     with workspace.directory(workspace.Systems(data=options.data)) as home:
         report.facts |= host_probe.machine_facts(home)

@@ -27,7 +27,7 @@ Timings = tuple[float, float, float]
 
 
 class SeparateCalls(SystemCalls):
-    """Makes the disk layer use separate write and fdatasync calls instead of one combined system call."""
+    """A variant of the disk's system calls for benchmarks, which uses a write and an fdatasync instead of one combined call."""
 
     has_write_sync = False
 
@@ -36,7 +36,7 @@ VARIANTS: dict[str, type[SystemCalls]] = {"two calls": SeparateCalls, "one call"
 
 
 class Spinner:
-    """Keeps the event loop busy."""
+    """A background load that burns CPU in every event loop iteration, so that disk writes are timed as on a busy server."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop

@@ -61,7 +61,7 @@ async def follow(path: str) -> None:
 
 
 class StallMonitor:
-    """Records the longest iteration of the event loop."""
+    """A repeating 1 ms timer that records the longest time between its runs, to show for how long the event loop was blocked."""
 
     def __init__(self) -> None:
         self.longest_s = 0.0
@@ -76,7 +76,7 @@ class StallMonitor:
 
 
 async def serve(nodes: int) -> None:
-    """Run a node with `nodes` znodes, start a second process that copies its state, and print the transfer speed."""
+    """Run a server with `nodes` znodes, start a second process that copies them from it, and print the transfer speed."""
     machine = build_tree(nodes).machine
     size_bytes = sum(map(len, machine.snapshot()))
     freeze_gc()

@@ -49,7 +49,7 @@ def shapes(rng: random.Random) -> list[tuple[ResourceRequest, tuple[Constraint, 
 
 
 def jobs(tasks: int) -> list[Job]:
-    """Return 200 jobs with `tasks` tasks in total."""
+    """Return 200 synthetic batch jobs for the scheduler benchmark, with `tasks` tasks in total and varied resource requests."""
     rng = random.Random(1)
     kinds = shapes(rng)
     found = []
@@ -61,7 +61,11 @@ def jobs(tasks: int) -> list[Job]:
 
 
 def all_at_once(score: str, joins: list[Event], submitted: list[Job]) -> tuple[Scheduler, int, float]:
-    """Submit all jobs in one scheduler step, and return the scheduler, the number of placed tasks and the CPU seconds."""
+    """Time how long a fresh job scheduler takes to place all `submitted` jobs on machines in a single scheduling round.
+
+    `joins` are the events that add the machines, and `score` names the placement policy. Return the scheduler, the number of
+    placed tasks and the CPU seconds.
+    """
     scheduler = Scheduler(SchedulingPolicy(score), QUEUES)
     scheduler.step(joins, 0.0)
     gc.collect()
@@ -74,7 +78,10 @@ def all_at_once(score: str, joins: list[Event], submitted: list[Job]) -> tuple[S
 
 
 def one_by_one(scheduler: Scheduler, submitted: list[Job]) -> float:
-    """Return the CPU seconds of ONE_BY_ONE scheduler steps, in each of which one task ends and a job of one task arrives."""
+    """Return the total CPU seconds of ONE_BY_ONE scheduling rounds, in each of which one task ends and a one-task job arrives.
+
+    Each arriving job copies the resource request of a random job in `submitted`.
+    """
     rng = random.Random(2)
     took = 0.0
     for number in range(ONE_BY_ONE):

@@ -267,7 +267,7 @@ class WriterGroup:
         self.event = asyncio.Event()
 
     def joined(self, writer: Writer) -> None:
-        """Register a benchmark client that has its session and its znode. The last one to do so ends the set-up phase."""
+        """Register a benchmark client that has opened its session and created its znode. Once all have, `wait` returns."""
         self.writers.append(writer)
         self._not_joined -= 1
         if not self._not_joined:

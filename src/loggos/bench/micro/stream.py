@@ -63,7 +63,7 @@ class BufferedPipe(Pipe):
 
 
 class BufferedNetwork(MemoryNetwork):
-    """An in-memory network for protocols that receive into their own buffers."""
+    """An in-memory replacement for TCP in benchmarks, whose connections also support `asyncio.BufferedProtocol`."""
 
     async def connect(self, host: str, port: int, factory: Any) -> Any:
         loop = asyncio.get_running_loop()

@@ -34,7 +34,7 @@ class Partition(Record, frozen=True):
 
 
 class SetLeader(Command, tag=1, frozen=True):
-    """The command that changes a partition's leader."""
+    """A sample log command for the benchmark, which sets the leader in the record of one partition."""
 
     number: int
     leader: int

@@ -29,7 +29,7 @@ CLIENT: Final = f"confluent-kafka with librdkafka {libversion()[0]}, fetch.queue
 
 
 class LoadError(LoggosError):
-    """A response was wrong or missing."""
+    """The exception for a Kafka benchmark in which a broker's response was wrong or missing."""
 
 
 class RoundResult(NamedTuple):

@@ -41,7 +41,7 @@ SYNCED: Final = {"log.flush.interval.messages": "1"}
 
 
 class BrokersError(LoggosError):
-    """A broker failed to start, or exited unexpectedly."""
+    """The exception for a benchmark's Kafka broker that failed to start, or exited unexpectedly."""
 
 
 class Brokers(ABC):

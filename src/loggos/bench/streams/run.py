@@ -58,7 +58,10 @@ class StreamsResult:
 
 
 def run(options: StreamsOptions) -> Report:
-    """Run the benchmark. Raises ConfigError if it cannot start; later failures are listed in the report's problems."""
+    """Measure producing and consuming on Loggos and on Apache Kafka, and return the benchmark report.
+
+    Raises ConfigError if it cannot start. Later failures are listed in the report.
+    """
     report = Report("streams: three brokers, three replicas, acks=all, idempotent" + (", both synced" if options.synced else ""))
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
         systems: list[Brokers] = [LoggosBrokers(home / "loggos", free_base_port([]))] if options.loggos else []

@@ -52,7 +52,7 @@ class StatView(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A client's request. For a sequential create, `path` has no sequence suffix."""
+    """A ZooKeeper request as recorded for the consistency checkers. For a sequential create, `path` has no sequence suffix."""
 
     kind: str  # one of WRITES, READS, ENDS, or "sync", "add_watch" (persistent), "remove_watches"
     path: str = ""
@@ -69,7 +69,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A server's reply. `zxid` comes from the reply header, and is 0 if it was not recorded."""
+    """A ZooKeeper reply as recorded for the consistency checkers. `zxid` comes from its header, and is 0 if it is not known."""
 
     code: int = OK
     zxid: int = 0

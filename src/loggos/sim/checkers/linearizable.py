@@ -41,7 +41,7 @@ class Call:
 
 
 class Model(Protocol[S]):
-    """The sequential specification of one object."""
+    """The interface for an object's sequential behaviour, such as a register's, against which linearizability is checked."""
 
     initial: S
 

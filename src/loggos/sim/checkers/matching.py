@@ -41,7 +41,10 @@ def assign_sequences(operations: Sequence[Operation], log: Sequence[Applied]) ->
 
 
 def _fit(operations: list[Operation], entries: list[Applied]) -> list[int]:
-    """Match one session's log entries to its operations. Return each entry's operation number, or 0 if none matches."""
+    """Find which of one ZooKeeper session's `operations` caused each of its log `entries`, by comparing their requests in order.
+
+    Return the operation's sequence number for each entry, or 0 if none matches.
+    """
     layers: list[dict[int, int]] = []  # per entry: candidate position of its operation -> position of the previous one
     reached: dict[int, int] = {-1: -1}
     for entry in entries:

@@ -118,7 +118,7 @@ class Timeline:
 
 
 class _Matcher:
-    """Tests whether a state of a znode is consistent with a read's reply."""
+    """A predicate for whether a ZooKeeper read could have returned its recorded reply if the znode was in a given state."""
 
     def __init__(self, operation: Operation, reply: Reply, ignore_stat: bool) -> None:
         self.kind = operation.request.kind

@@ -17,7 +17,7 @@ _TEARS_MAX: Final = 16  # a torn write is torn into at most this many ranges of 
 
 
 class Write(NamedTuple):
-    """An unsynced write, with the bytes that it overwrote."""
+    """A record of a write to a simulated file that is not synced yet, with the bytes it overwrote, so a power cut can undo it."""
 
     offset: int
     new: bytes
@@ -108,7 +108,7 @@ class DirectoryNode:
         self.unsynced.append(change)
 
     def sync(self) -> None:
-        """Make the entries durable."""
+        """Make this simulated directory's current entries survive a power cut, as an fsync of the directory does."""
         self.durable = dict(self.entries)
         self.unsynced.clear()
 

@@ -35,15 +35,15 @@ _CANCELLED_KEPT: Final = 200  # the heap is compacted only above this many cance
 
 
 class SimError(RuntimeError):
-    """The simulated program used something that the simulator does not support, or cannot continue."""
+    """The exception for a simulation that cannot continue, for example because it used a thread or a real socket."""
 
 
 class SimDeadlockError(SimError):
-    """No callback is ready and no timer is set, so the run can never finish."""
+    """The exception for a simulation that can never finish, because it has no callback to run and no timer set."""
 
 
 class SimTimeoutError(SimError):
-    """The run exceeded its limit of virtual time."""
+    """The exception for a simulation that has exceeded its limit of virtual time."""
 
 
 class SimHandle(asyncio.TimerHandle):

@@ -308,7 +308,10 @@ class Nemesis:
         await _sleep_until(self.env, start + self.schedule.chaos_s)
 
     def perform(self, step: FaultStep) -> None:
-        """Inject one fault now, or skip it if its host is down or the fault would not be recoverable."""
+        """Inject the fault `step` into the simulation now.
+
+        It is skipped if its host is down or is being spared after disk damage, or if the cluster could not recover from it.
+        """
         host = self.env.hosts.get(step.args.get("host", ""))
         if host is not None and (not host.is_running or host.name in self.spared or not self._is_recoverable(step, host)):
             self.skipped += 1
@@ -461,9 +464,10 @@ class Nemesis:
         self._later(args["for_s"] + _DAMAGE_POLL_S, lambda: self._end_tampering(host))
 
     def _end_tampering(self, host: SimHost) -> None:
-        """Restart a host whose disk lost or misdirected writes, so that it rereads its data and detects the damage.
+        """Restart a simulated host whose disk lost or misdirected writes, so that it rereads its data and detects the damage.
 
-        This first waits until enough good writes have followed the bad ones. If `heal` was called, the host is left running.
+        This first waits until some good writes have followed, because damage at the end of a log looks like an unfinished write.
+        If fault injection has ended (`heal`), the host is left running.
         """
         if not self._is_healed and host.is_running and host.device.writes_since_tampering < _WRITES_AFTER_DAMAGE_MIN:
             self._later(_DAMAGE_POLL_S, lambda: self._end_tampering(host))

@@ -76,7 +76,7 @@ class Link:
 
 
 class LinkLatency(NamedTuple):
-    """The normal delay and jitter of a link."""
+    """The latency settings of a simulated network link without faults: its one-way delay and its jitter, in seconds."""
 
     delay_s: float
     jitter_s: float

@@ -26,11 +26,11 @@ CONNECT: Final = struct.Struct(">iiqiqi16s?")
 
 
 class SessionEnded(Exception):
-    """The server reports that the session has expired or does not exist."""
+    """The exception that a simulated ZooKeeper client gets when the server reports its session as expired or unknown."""
 
 
 class Disconnected(Exception):
-    """There is no connection, or it broke before the reply arrived."""
+    """The exception that a simulated ZooKeeper client gets if it has no connection, or loses it before the reply arrives."""
 
 
 class ClientHistory:

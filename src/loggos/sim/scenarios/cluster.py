@@ -119,7 +119,7 @@ class SimCluster:
         return self.components
 
     def start(self, host: SimHost) -> None:
-        """Start the node on a host."""
+        """Start a Loggos node as the main process of the simulated `host`."""
         self._starts[host.name] = self._starts.get(host.name, 0) + 1
         host.start(lambda host_env: self._main(host, host_env), "node")
 
@@ -198,18 +198,21 @@ class SimCluster:
         self._tampered[name] = None
 
     def mark_suspect(self, name: str) -> None:
-        """Record that the host's data may be silently damaged.
+        """Record that an injected fault may have silently damaged the disk of the simulated host `name`.
 
-        Only a restart, which reads all of it, shows whether it is intact.
+        The host does not count as recovered until it has restarted, because only then does it read and verify all its data.
         """
         self._suspects[name] = self._starts.get(name, 0)
 
     def clear_suspect(self, name: str) -> None:
-        """Record that silent damage on the host does not matter any more."""
+        """Undo `mark_suspect`: stop requiring the simulated host `name` to restart and verify its data to count as recovered."""
         self._suspects.pop(name, None)
 
     def is_recovered(self, host: SimHost) -> bool:
-        """Return whether a damaged or wiped host has recovered. The fault injector checks this before it damages another host."""
+        """Return whether a damaged or wiped host has caught up with the log, and has restarted since any silent disk damage.
+
+        The fault injector checks this before it damages another host, so that a majority always has intact data.
+        """
         return self._suspects.get(host.name) != self._starts.get(host.name) and self.is_caught_up(host)
 
     def is_caught_up(self, host: SimHost) -> bool:

@@ -398,7 +398,10 @@ class ClusterNemesis(Nemesis):
             leader.clock_jump(args["milliseconds"])
 
     def _do_slow_syncs(self, args: Args) -> None:
-        """Delay every sync, on all disks or only on the leader's. Use it only in scenarios without other faults."""
+        """Inject a fault that delays every fsync, on all nodes or only on the leader, and afterwards check that writes continued.
+
+        Use it only in scenarios without other faults, because those could stop writes or change the leader and fail that check.
+        """
         leader = self._cluster.leader()
         if leader is None or self._is_slow_disk_phase:
             return

@@ -137,7 +137,7 @@ def read_schedule(path: Path) -> FaultSchedule:
 
 
 class _Command:
-    """One run of `loggos sim`, with validated options."""
+    """Executes one invocation of `loggos sim`: it simulates the requested seeds, minimizes failures and prints the results."""
 
     def __init__(self, options: SimOptions, tasks: list[SeedTask], processes: ProcessRunner) -> None:
         self.options = options

@@ -68,7 +68,10 @@ MEMBER_WEIGHTS: Final = {"join": 45, "leave": 35, "swap": 10, "move": 6, "interr
 
 @dataclass(eq=False)
 class Machine:
-    """A simulated host, and what survives a wipe of its disk: the node's id, its configuration and the record of its cluster."""
+    """A record of a simulated host in a cluster whose members change: its node's id, port and saved member list.
+
+    These are kept outside the simulated disk, so they survive when a fault wipes it.
+    """
 
     host: SimHost
     node: int = 0  # 0 while the machine is free
@@ -81,7 +84,7 @@ class Machine:
 
     @property
     def address(self) -> str:
-        """The peer address of the machine's node."""
+        """The "host:port" at which the other nodes reach the node on this simulated machine."""
         return f"{self.host.address}:{self.port}"
 
     async def load(self) -> MemberRecord | None:
@@ -94,7 +97,7 @@ class Machine:
 
 
 class ChangingCluster(SimCluster):
-    """A simulated cluster whose machines join and leave."""
+    """A simulated cluster in which nodes are added, removed and replaced while it runs, to test membership changes."""
 
     def __init__(self, env: SimEnvironment, nodes: int, components: Components, recorder: LogRecorder) -> None:
         super().__init__(env, nodes, components, recorder)
@@ -108,7 +111,11 @@ class ChangingCluster(SimCluster):
     # --- machines ---------------------------------------------------------------------------------------------------------------
 
     def config(self, host: SimHost) -> NodeConfig:
-        """Return the configuration of the node on a host: with the first voters, or as `loggos join` writes it."""
+        """Return the configuration of the node on a simulated host.
+
+        A node of a statically configured cluster gets the list of initial voters. Any other gets only its own address, as after
+        `loggos join`.
+        """
         machine = self.machines[host.name]
         config = msgspec.structs.replace(super().config(host), id=machine.node)
         if not machine.has_voters:
@@ -117,9 +124,10 @@ class ChangingCluster(SimCluster):
         return msgspec.structs.replace(config, voters={**voters, str(machine.node): machine.address})
 
     def components_of(self, host: SimHost) -> Components:
-        """Return the components of the simulated node on `host`, including the store of its saved member list.
+        """Return the classes from which the node on the simulated `host` is built, adapted for tests of membership changes.
 
-        Its consensus engine refuses changes of members that would leave a majority of the voters without data.
+        The node saves its member list outside the simulated disk. Its Paxos implementation refuses a change after which no
+        majority of the voters would have intact data, because no protocol could recover from that.
         """
         machine = self.machines[host.name]
         cluster = self
@@ -139,7 +147,10 @@ class ChangingCluster(SimCluster):
         return replace(self.components, member=member, records=lambda config: machine)
 
     def started(self, machine: Machine, incarnation: Incarnation) -> None:
-        """Record the id of the data directory with which a machine's node runs, and check that there is only one cluster."""
+        """Record that the node on `machine` has started on the data directory with the id `incarnation`.
+
+        Report a violation if its cluster id differs from that of the other nodes, which means that it formed a second cluster.
+        """
         machine.incarnation = incarnation
         self.checker.joined[NodeId(machine.node), incarnation] = machine.joined
         cluster_id = self.nodes[machine.host.name].member.mesh.hello.cluster_id
@@ -148,7 +159,7 @@ class ChangingCluster(SimCluster):
             self.checker.report(f"node {machine.node} on {machine.host.name} has started a second cluster")
 
     def start(self, host: SimHost) -> None:
-        """Start the node on a host, unless the machine is free."""
+        """Start the node on a simulated host. Do nothing if the host is a spare, to which no node is assigned."""
         if self.machines[host.name].node:
             super().start(host)
 
@@ -168,7 +179,10 @@ class ChangingCluster(SimCluster):
         return fatal
 
     async def form(self) -> None:
-        """Start the first three nodes: with [voters], or as a founder that the others join."""
+        """Create the initial simulated cluster of three nodes.
+
+        At random, either all three are configured with a static list of voters, or one starts alone and the other two join it.
+        """
         first = list(self.machines.values())[:FIRST_NODES]
         if self.env.rng("first start").chance(0.3):
             for number, machine in enumerate(first, 1):
@@ -213,22 +227,25 @@ class ChangingCluster(SimCluster):
     # --- members ----------------------------------------------------------------------------------------------------------------
 
     def listed(self, membership: Membership) -> tuple[NodeInfo, ...]:
-        """Return the nodes of a consensus membership with their addresses, which are the initial ones if it has never changed."""
+        """Return the id, address and voting status of each node in the Paxos configuration `membership`.
+
+        The initial configuration stores no addresses, so for it they are those of the simulated hosts.
+        """
         if membership.version:
             return decode_details(membership).nodes
         return tuple(NodeInfo(node, 0, f"{self.hosts[node - 1].address}:{PEER_PORT}", True, True) for node in membership.voters)
 
     def machine_of(self, info: NodeInfo) -> Machine | None:
-        """Return the machine of a member, or None if it is not set up yet."""
+        """Return the simulated machine that runs the cluster member `info`, or None if no machine has been assigned to it yet."""
         return next((each for each in self.machines.values() if (each.node, each.joined) == (info.node, info.joined)), None)
 
     def members(self) -> list[Machine]:
-        """Return the machines of the members that the log lists."""
+        """Return the simulated machines that run the cluster's current members, according to the replicated log."""
         machines = [self.machine_of(info) for info in self.listed(self.checker.latest)]
         return [machine for machine in machines if machine is not None]
 
     def is_survivable(self, membership: Membership, victim: str = "") -> bool:
-        """Return whether a majority of a membership's voters has its data, even if the host `victim` loses its own."""
+        """Return whether a majority of the voters in `membership` would have intact data if the host `victim` were wiped."""
         intact = 0
         for info in self.listed(membership):
             machine = self.machine_of(info)
@@ -237,7 +254,10 @@ class ChangingCluster(SimCluster):
         return intact >= membership.quorum
 
     def memberships_in_use(self) -> list[Membership]:
-        """Return the memberships under which a slot may yet be decided: proposed ones, and those that some voter may act on."""
+        """Return every Paxos configuration (set of voters) whose quorum may still decide a log slot.
+
+        These are the current one, proposed ones, and older ones that a lagging or restarted voter may still use.
+        """
         stored = []
         for machine in self.members():
             node = self.nodes.get(machine.host.name)
@@ -251,15 +271,18 @@ class ChangingCluster(SimCluster):
     # --- checks -----------------------------------------------------------------------------------------------------------------
 
     def classify_stops(self) -> None:
-        """Classify the errors that stopped simulated nodes.
+        """Classify the errors that stopped simulated nodes as expected or as test failures.
 
-        A stop after a node's removal is left out, since it was checked then.
+        A node that stopped because it was removed from the cluster is ignored, since that is checked when it stops.
         """
         self.env.failures[:] = [failure for failure in self.env.failures if not isinstance(failure.error, NodeRemovedError)]
         super().classify_stops()
 
     def is_caught_up(self, host: SimHost) -> bool:
-        """Return whether the host's node has a leader, has applied what any node has, and votes if the log says so."""
+        """Return whether the node on `host` is running, has a leader, and has applied every log entry that any node has applied.
+
+        If the cluster's current configuration makes it a voter, it must also have stopped acting as a non-voting learner.
+        """
         node = self.nodes.get(host.name)
         replica = node.member.replica if node is not None and host.is_running else None
         if replica is None or replica.stopped or not replica.leader or replica.registry.index < self.recorder.last:
@@ -267,7 +290,11 @@ class ChangingCluster(SimCluster):
         return replica.status.role is not Role.LEARNER or replica.node not in self.checker.latest.voters
 
     def converged(self) -> bool:
-        """Return whether the listed nodes run at their addresses and agree, no promotion is due, and the others have stopped."""
+        """Return whether the simulated cluster has finished all membership changes, and its members agree.
+
+        All members must run at their registered addresses, with the same leader and log position. No learner may be waiting for a
+        promotion to voter that is possible, and no removed node may still be connecting to a member.
+        """
         if not self.checker.history:
             return False
         listed = self.listed(self.checker.latest)
@@ -282,14 +309,14 @@ class ChangingCluster(SimCluster):
         return len(positions) == 1 and not any(self._can_be_notified(each, members) for each in self.machines.values())
 
     def _can_be_notified(self, machine: Machine, members: list[Machine]) -> bool:
-        """Return whether `machine` still runs a removed node that dials one of `members`, and so will learn of its removal."""
+        """Return whether the node on `machine` was removed, and will learn that because it connects to one of `members`."""
         node = self.nodes.get(machine.host.name)
         if machine in members or node is None or not machine.host.is_running:
             return False
         return any(link.address == parse_address(each.address) for link in node.member.mesh.links.values() for each in members)
 
     def compare_states(self) -> None:
-        """Report a violation unless all members have the same state, in which the services see the members of the log."""
+        """Record a violation unless all running members have equal state checksums and see the current member list."""
         latest = self.checker.latest
         nodes = [self.nodes[machine.host.name] for machine in self.members() if machine.host.is_running]
         registries = [node.member.replica.registry for node in nodes if node.member.replica is not None]
@@ -321,11 +348,14 @@ class MembersNemesis(ClusterNemesis):
                 del self.damaged[name]
 
     def may_damage(self, name: str) -> bool:
-        """Return whether every set of voters that is or may come in use would keep a majority if `name` lost its data."""
+        """Return whether a fault may destroy the data of the simulated host `name` without making the cluster unrecoverable.
+
+        That requires a majority with intact data in every set of voters that is in use or has been proposed.
+        """
         return all(self._changing.is_survivable(membership, name) for membership in self._changing.memberships_in_use())
 
     def heal(self) -> None:
-        """End all faults. From here on the cluster alone decides which changes are safe."""
+        """End all injected faults, and keep polling damaged hosts so that, once recovered, they block no membership change."""
         super().heal()
         self._forget_recovered_repeatedly()
 
@@ -368,7 +398,11 @@ class MembersNemesis(ClusterNemesis):
             self._ask(args, lambda service: service.replace(machine.node, successor.address))
 
     def _do_move(self, args: Args) -> None:
-        """Restart a member at another port. Nodes move one at a time, so all members must know each other's addresses."""
+        """Restart a random cluster member at another port, to test that the others learn its address.
+
+        Only one node may move at a time, so this does nothing during a membership change, or until all know the current
+        addresses.
+        """
         members = self._changing.members()
         latest = self._changing.checker.latest
         listed = self._changing.listed(latest)

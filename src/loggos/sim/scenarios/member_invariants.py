@@ -1,6 +1,6 @@
-"""Checks the invariants of changes of members during a simulation (safety rules 39 to 41), under the rule name "members".
+"""Checks during a simulation that cluster membership changes are safe (safety rules 39 to 41).
 
-- A leader proposes nothing behind a change that it has not applied, and nothing without promises from a majority of the voters.
+- A leader proposes nothing after a change that it has not applied, and nothing without promises from a majority of the voters.
 - A change adds or removes at most one voter, and a majority of its voters has recently answered the leader.
 - All nodes have the same members at the same slot, whether they applied the log or installed a snapshot.
 - A vote belongs to a data directory of the machine that the log names, and never to an earlier node with the same id.
@@ -20,7 +20,10 @@ from loggos.sim.checkers.history import Violation
 
 
 class MembershipChecker:
-    """Follows the members that the nodes of one simulation propose and apply. It appends failures to `violations`."""
+    """A checker that verifies that a simulated cluster's membership changes are safe, and that all nodes apply the same ones.
+
+    It appends failures to `violations`.
+    """
 
     def __init__(self, violations: list[Violation]) -> None:
         self._violations = violations
@@ -32,15 +35,18 @@ class MembershipChecker:
 
     @property
     def latest(self) -> Membership:
-        """The members after the highest slot that any node has applied."""
+        """The cluster's current membership: that of the simulated node that has applied the most of the log."""
         return self.history[max(self.history)]
 
     def report(self, what: str) -> None:
-        """Record a violation."""
+        """Record that a membership change broke a safety rule in this simulation, as the message `what` describes."""
         self._violations.append(Violation("members", what))
 
     def applied(self, node: NodeId, slot: Slot, membership: Membership) -> None:
-        """Record a node's members after `slot`, or compare them with those that another node had there."""
+        """Check that `node` has the same cluster `membership` after applying the log `slot` as other nodes had at that slot.
+
+        If it is the first node to apply the slot, its membership is recorded for later comparisons.
+        """
         if slot > self._applied:
             self._applied = slot
             self.proposed = [each for each in self.proposed if each.version > slot]
@@ -52,7 +58,11 @@ class MembershipChecker:
             self.report(f"node {node} has the members of slot {membership.version} at slot {slot}, another {known.version}")
 
     def change_proposed(self, leader: NodeId, present: Membership, planned: Membership, answering: set[NodeId]) -> None:
-        """Check a leader's proposal of other members. `answering` holds the nodes that it has recently heard from."""
+        """Check that a leader's proposal to change the cluster's membership from `present` to `planned` is safe.
+
+        At most one voter may be added or removed. A majority of the planned voters must be in `answering`, the nodes that the
+        leader has recently heard from.
+        """
         before, after = sorted(present.voters), sorted(planned.voters)
         if len(set(before) ^ set(after)) > 1:
             self.report(f"node {leader} proposed to change the voters from {before} to {after} at once")
@@ -64,7 +74,10 @@ class MembershipChecker:
         self.on_proposed(leader)
 
     def check_vote(self, leader: NodeId, membership: Membership, node: NodeId, incarnation: Incarnation) -> None:
-        """Check that the data directory to which a leader gives the vote of `node` is one of the present member with that id."""
+        """Check that `leader` does not make a voter of a removed node whose id `node` has since been reused by another member.
+
+        `incarnation` identifies the data directory that gets the vote in `membership`.
+        """
         info = decode_details(membership).get(node) if membership.version else None
         joined = self.joined[node, incarnation]
         if info is not None and joined < info.joined:

@@ -41,7 +41,7 @@ class Totals:
     stops: int = 0
 
     def add(self, seed_result: SeedResult) -> None:
-        """Add the result of one seed."""
+        """Add the counts of one seed's simulation, such as operations and faults, to the totals that `loggos sim` prints."""
         self.seeds += 1
         self.twice += seed_result.again is not None
         if not seed_result.passed:

@@ -144,7 +144,7 @@ class RunReport:
 
 
 class ScenarioRun:
-    """One run of a scenario with one seed."""
+    """Runs one simulation: it builds a cluster and clients, injects the faults that a seed determines, and checks the outcome."""
 
     def __init__(
         self, seed: int, scenario: Scenario, components: Components, schedule: FaultSchedule | None, record: bool
@@ -206,7 +206,7 @@ class ScenarioRun:
         self.cluster.compare_states()
 
     async def _first_start(self) -> None:
-        """Start the nodes. Sometimes the last one is late, and the others must wait for it."""
+        """Start the simulated cluster's nodes. Some seeds delay the last one, to test forming a cluster with a late node."""
         if isinstance(self.cluster, ChangingCluster):
             await self.cluster.form()
             return

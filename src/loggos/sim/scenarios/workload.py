@@ -29,7 +29,7 @@ NEAR_EXPIRY_OFFSET_S: Final = (-0.02, 0.21)  # added to the session timeout; hea
 
 @dataclass(frozen=True, slots=True)
 class WorkloadMix:
-    """How simulated clients behave: think time, pipelining depth, timeouts, and how often they go silent or reconnect."""
+    """The settings of simulated clients: think time, pipelining depth, timeouts, and how often they go silent or reconnect."""
 
     think_s: float = 0.08
     depth: int = 4  # the most requests to pipeline
