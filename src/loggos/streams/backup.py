@@ -51,13 +51,16 @@ class PartitionCut(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PartitionSource:
-    """Gives backups access to the partitions of one broker."""
+    """The component through which a backup learns which offsets to copy from one broker's partitions, and reads their batches."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     def cut(self) -> list[PartitionCut]:
-        """Return the current range of every partition that this broker leads. One that it is just taking over is left out."""
+        """Return the offset range that a backup must copy of each partition that this broker leads.
+
+        A partition is left out if this broker has been elected, but its replica has not started that leader epoch yet.
+        """
         broker = self._broker
         cuts = []
         for key in broker.topics.led_by.of(broker.node):
@@ -83,9 +86,10 @@ class PartitionSource:
         return cuts
 
     def _version(self, log: PartitionLog, start: int) -> int:
-        """Return 0 if no record from `start` on was compacted away, and otherwise a hash that changes with each compaction.
+        """Return 0 if compaction of `log` has not reached `start`, and otherwise a hash that changes with each compaction.
 
-        Batches of different versions must not be combined: one may still have a value whose tombstone the other has removed.
+        A backup must not combine batches that it read under different numbers: one may still have a value whose tombstone
+        compaction has removed from the other.
         """
         compacted_end = _compacted_end(log)
         if compacted_end <= start:

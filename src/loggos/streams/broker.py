@@ -42,7 +42,10 @@ from loggos.streams.transactions.coordinator import TransactionCoordinator
 
 
 class LockBinder(Protocol):
-    """Ties a transactional producer to a ZooKeeper-style lock of the coordination service (app/lock_binding.py)."""
+    """The interface through which a broker has a transactional producer fenced when it loses a ZooKeeper-style lock.
+
+    app/lock_binding.py implements it.
+    """
 
     def bind(self, path: bytes, token: int, holder: bytes, answer: Callable[[bool | None], None]) -> None:
         """Ask to have the streams state machine notified when the lock at `path` is lost, so that it can fence the lock's user.
@@ -53,7 +56,7 @@ class LockBinder(Protocol):
 
 
 class BrokerContext(Protocol):
-    """What a broker needs from the process that hosts it. app/services/base.py implements it."""
+    """The interface that a broker needs from the process that hosts it. app/services/base.py implements it."""
 
     @property
     def config(self) -> NodeConfig:
@@ -103,9 +106,9 @@ class ReplicaLinks(dict[int, ReplicaLink]):
 
 
 class Broker(BaseLogListener):
-    """One broker. Call `await open()` before anything else.
+    """The Kafka broker of one node: it hosts partition replicas, replicates them, and coordinates groups and transactions.
 
-    It implements `PartitionContext`, `FollowerContext` and `MarkerContext`.
+    Call `await open()` before anything else. It implements `PartitionContext`, `FollowerContext` and `MarkerContext`.
     """
 
     PARTITION: ClassVar[type[LocalReplica]] = LocalReplica

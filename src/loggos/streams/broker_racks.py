@@ -14,7 +14,11 @@ REPLICAS: Final = "replicas"  # the name of the replication protocol among a reg
 
 
 def broker_layout(config: NodeConfig, members: MembersStateMachine, topics: Topics) -> BrokerLayout:
-    """Return the brokers that stay in the cluster, including those that are down, and the drains that must keep replication."""
+    """Return the rack of each broker that may receive replicas, and the nodes whose replicas must be replaced, not just dropped.
+
+    Brokers that are down are included. Those that are being drained for removal from the cluster receive none, and their replicas
+    must be replaced unless the operator has accepted a lower replication factor.
+    """
     nodes = {info.node for info in current_nodes(config, members)} | set(topics.brokers.keys())
     racks = {broker.node: "" for broker in topics.brokers}
     for registration in members.registrations:

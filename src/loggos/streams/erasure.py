@@ -28,7 +28,11 @@ _BEHIND: Final = "this replica is behind its leader, or the partition has none"
 
 
 class Tombstones(NamedTuple):
-    """For each partition number, the offset before which a key is deleted. `held` are the partitions that had a value of it."""
+    """The result of writing tombstones for one record key to the partitions of a topic that a broker leads.
+
+    `ends` maps each partition number to the offset before which the key is deleted. `held` lists the partitions that had a value
+    of the key, and `problems` has a message for each partition that failed.
+    """
 
     ends: dict[int, int]
     held: list[int]
@@ -41,12 +45,15 @@ def _describe(number: int, error: Exception) -> str:
 
 
 def _has_committed(log: PartitionLog, end: int) -> bool:
-    """Return whether the log's records before this offset are committed, and on this node's disk."""
+    """Return whether the records of `log` before the offset `end` are below the high watermark and synced to this node's disk."""
     return min(log.high_watermark(), log.flushed) >= end and not log.has_pending_truncation
 
 
 class KeyEraser:
-    """Carries out the two steps of erasing a key on one broker. Both are safe to repeat."""
+    """The broker component that erases a record key from a topic: it writes tombstones, and removes old values from the disk.
+
+    Both steps are safe to repeat.
+    """
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -54,7 +61,10 @@ class KeyEraser:
         self._disk = broker.context.env.disk
 
     async def write_tombstones(self, topic: bytes, key: bytes, numbers: Iterable[int]) -> Tombstones:
-        """Delete the key in those of the numbered partitions that this broker leads. Only one that holds it gets a tombstone."""
+        """Write a tombstone for `key` to each partition in `numbers` that this broker leads and that holds a value of the key.
+
+        Returns, for each partition that this broker leads, the offset before which the key is deleted, or an error message.
+        """
         written = Tombstones({}, [], [])
         for number in numbers:
             replica = self._broker.partitions.get((topic, number))
@@ -71,7 +81,8 @@ class KeyEraser:
     async def _delete(self, replica: LocalReplica, key: bytes) -> tuple[int, bool]:
         """Write a tombstone for `key` to a partition that this broker leads, if the partition holds a value of the key.
 
-        Once that is committed, return the offset before which the key is deleted, and whether a tombstone was needed.
+        Waits until the ISR has replicated the log that far. Returns the offset before which the key is deleted, and whether a
+        tombstone was written. Raises NotReadyError on a timeout, a change of leader, or a disk that accepts no writes.
         """
         log = replica.log
         leadership = replica.leader_state
@@ -93,7 +104,10 @@ class KeyEraser:
         return end, is_held
 
     async def remove_values(self, topic: bytes, key: bytes, ends: Mapping[int, int]) -> list[str]:
-        """Remove the key's values before each partition's offset in `ends` from the disk, and return what prevented it."""
+        """Remove the values of `key` from this broker's disk, in each partition of `topic` up to its offset in `ends`.
+
+        Returns an error message for each failure, so an empty list means success.
+        """
         replicas = {number: self._broker.partitions.get((topic, number)) for number in ends}
         logs = {number: replica.log for number, replica in replicas.items() if replica is not None}
         await poll_until(lambda: all(_has_committed(log, ends[number]) for number, log in logs.items()), WAIT_S)
@@ -135,7 +149,10 @@ class KeyEraser:
         return found
 
     async def _await_unassigned(self, topic: bytes) -> list[str]:
-        """Wait until the broker has deleted its former replicas of the topic, and name those that are left."""
+        """Wait until the files of the topic's partitions that are not assigned to this broker are deleted: they may hold the key.
+
+        Returns an error message for each such partition whose files still exist after a timeout.
+        """
         prefix = f"{topic.hex()}-"
         left: list[int] = []
         for _ in range(int(WAIT_S / (10 * POLL_S))):

@@ -43,7 +43,7 @@ class BrokerScan:
 
 
 class BrokerMetrics:
-    """Gives the metric definitions in METRICS access to the broker, the Kafka server and the cached gauge values."""
+    """The object from which a broker's metrics are read: it holds the broker, its Kafka server and cached gauge values."""
 
     def __init__(self, broker: Broker, server: KafkaServer) -> None:
         self.broker = broker
@@ -55,7 +55,11 @@ class BrokerMetrics:
         self._latest_s = 0.0
 
     def refreshed(self) -> BrokerMetrics:
-        """Recompute the cached gauge values if they may be stale and were not computed too recently, and return this object."""
+        """Recompute the cached gauge values if they may be stale, and return this object.
+
+        They may be stale after a metadata change or a disk write, or once IDLE_SCAN_S has passed. Computing them scans all
+        partitions, offsets and transactions, so the minimum interval between two scans grows with their number.
+        """
         broker = self.broker
         now_s = broker.clock.monotonic()
         version = (broker.context.log.index, broker.disk_writes)

@@ -28,7 +28,7 @@ _ENDED_BROKER_EPOCH: Final = 1  # no broker of the restored cluster has it
 
 
 def abort_open_transactions(transactions: Transactions) -> AbortTimedOut:
-    """Return the command that aborts every transaction that is not decided."""
+    """Return the log command that aborts every open Kafka transaction, except those that are already committing or aborting."""
     return AbortTimedOut(tuple([(row.name, row.number) for row in transactions.ids if row.state is TransactionState.ONGOING]))
 
 

@@ -12,7 +12,7 @@ OTHER: Final = "(other)"  # the label value of everything beyond a limit; no top
 
 @dataclass(slots=True)
 class TopicTraffic:
-    """What clients have produced to one topic and fetched from it on this broker. Updated once per batch or per fetch."""
+    """Counters of the records and bytes that clients have produced to one topic, and fetched from it, on this broker."""
 
     records_in: int = 0
     bytes_in: int = 0

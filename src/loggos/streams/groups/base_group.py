@@ -81,7 +81,7 @@ class BaseGroup(ABC):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the group can be dropped from memory without losing anything."""
+        """Whether the group has no members, waiting requests or metadata change in flight, so it can be dropped from memory."""
         return not (self.has_members or self._waiting or self._on_applied)
 
     # --- implemented by each protocol -------------------------------------------------------------------------------------------
@@ -102,7 +102,7 @@ class BaseGroup(ABC):
 
     @abstractmethod
     def _load_members(self) -> None:
-        """Load the members from the state machine, and start a full session for each."""
+        """Load the group's members from the replicated metadata, and restart the session timeout of each."""
 
     @abstractmethod
     def _reject_waiters(self) -> None:
@@ -110,7 +110,7 @@ class BaseGroup(ABC):
 
     @abstractmethod
     def _expire_deadlines(self) -> None:
-        """Act on the deadlines that have passed, and set `due_ms` to the next one."""
+        """Handle the session and rebalance timeouts that have expired, and set `due_ms` to when the next one expires."""
 
     # --- the event queue --------------------------------------------------------------------------------------------------------
 

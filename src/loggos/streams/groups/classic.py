@@ -41,7 +41,10 @@ class ClassicGroupState(Enum):
 
 
 class ClassicGroup(BaseGroup):
-    """A group that uses the classic protocol. `first_delay_ms` is how long a previously empty group waits for more members."""
+    """The coordinator's in-memory state and request handling for one consumer group that uses JoinGroup and SyncGroup.
+
+    `first_delay_ms` is how long a previously empty group waits for more members before its first rebalance completes.
+    """
 
     def __init__(
         self, name: str, tables: Groups, propose: Callable[[Command], None], now_ms: int, first_delay_ms: int = 0

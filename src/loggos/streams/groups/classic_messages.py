@@ -48,7 +48,7 @@ class JoinResult(NamedTuple):
 
 
 class MemberIdentity(NamedTuple):
-    """The member id, generation and instance id that a request carries."""
+    """The member id, generation and static instance id by which a request identifies a member of a consumer group."""
 
     member: str
     generation: int = -1

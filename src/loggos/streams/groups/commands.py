@@ -27,9 +27,9 @@ from loggos.streams.topics.records import TopicId
 
 
 class StartGeneration(Command, frozen=True, tag=20):
-    """Start a classic group's next generation, with exactly these members. Without members the group becomes empty.
+    """Log command that starts the next generation of a classic consumer group, with exactly the given `members`.
 
-    The command is rejected unless the current generation is `previous`.
+    Without members the group becomes empty. The command is rejected unless the current generation is `previous`.
     """
 
     group: str
@@ -42,7 +42,7 @@ class StartGeneration(Command, frozen=True, tag=20):
 
 
 class AssignPartitions(Command, frozen=True, tag=21):
-    """Store the partition assignment that the group leader of this generation has computed."""
+    """Log command that stores the partition assignment that a consumer group's leader has computed for one generation."""
 
     group: str
     generation: int
@@ -50,7 +50,7 @@ class AssignPartitions(Command, frozen=True, tag=21):
 
 
 class ReplaceStaticMember(Command, frozen=True, tag=22):
-    """Give a restarted static member a new member id, with its previous assignment."""
+    """Log command that gives a restarted static member of a consumer group another member id. It keeps its assignment."""
 
     group: str
     generation: int
@@ -59,7 +59,7 @@ class ReplaceStaticMember(Command, frozen=True, tag=22):
 
 
 class PartitionOffset(Record, frozen=True):
-    """The offset to commit for one partition."""
+    """The part of an offset commit for one partition: the offset, its leader epoch and the client's metadata string."""
 
     topic: TopicId
     partition: int
@@ -69,10 +69,10 @@ class PartitionOffset(Record, frozen=True):
 
 
 class OffsetCommit(Record, frozen=True):
-    """The offsets that one client commits. A client outside the group sends generation -1 and no member id.
+    """The offsets that one client commits for a consumer group, as carried in a log command.
 
-    `node` is the coordinator that received the commit. The commit is rejected if that node is not the coordinator when it is
-    applied, because its successor may have accepted later ones.
+    A client outside the group sends generation -1 and no member id. `node` is the coordinator that received the commit. The
+    commit is rejected if that node is not the coordinator when it is applied, because its successor may have accepted later ones.
     """
 
     group: str
@@ -84,7 +84,7 @@ class OffsetCommit(Record, frozen=True):
 
 
 class CommitOffsets(Command, frozen=True, tag=23):
-    """Apply the offset commits of many clients, skip the invalid ones, and return how many were applied.
+    """Log command that applies the offset commits of many clients, skips the invalid ones, and returns how many were applied.
 
     The proposer finds out which ones were skipped by calling `Groups.commit_error` immediately after this command is applied.
     """
@@ -93,10 +93,10 @@ class CommitOffsets(Command, frozen=True, tag=23):
 
 
 class DeleteOffsets(Command, frozen=True, tag=24):
-    """Delete committed offsets of a group, given as (topic id, partition, commit time). An offset that was committed again stays.
+    """Log command that deletes committed offsets of a consumer group, given as (topic id, partition, commit time).
 
-    The group must still be in `generation`. With `and_group`, the group is deleted too if it then has neither offsets nor
-    members.
+    An offset that was committed again since that time stays. The group must still be in `generation`. With `and_group`, the group
+    is deleted too if it then has neither offsets nor members.
     """
 
     group: str
@@ -106,7 +106,10 @@ class DeleteOffsets(Command, frozen=True, tag=24):
 
 
 class DropGroup(Command, frozen=True, tag=25):
-    """Delete an empty group and its offsets. If it has too many offsets for one command, they must be deleted first."""
+    """Log command that deletes a consumer group without members, and its committed offsets.
+
+    If the group has more offsets than one command may delete, they must be deleted first.
+    """
 
     group: str
 

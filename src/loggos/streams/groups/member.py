@@ -11,7 +11,7 @@ from loggos.streams.groups.records import Member
 
 
 class ClassicMember:
-    """A member of a classic group.
+    """The coordinator's in-memory state of one member of a consumer group that uses JoinGroup and SyncGroup.
 
     `on_join` and `on_sync` are the callbacks of its pending requests. `until_ms` is when its session expires, unless a request is
     pending.

@@ -20,7 +20,7 @@ class GroupType(IntEnum):
 
 
 class Rebalance(Record, frozen=True):
-    """When and why a generation of a consumer group began."""
+    """An entry in a consumer group's stored list of recent rebalances: the generation that began, when, and why."""
 
     generation: int
     wall_ms: int
@@ -53,7 +53,7 @@ def with_rebalance(group: Group, rebalance: Rebalance) -> tuple[Rebalance, ...]:
 
 
 class Member(Record, frozen=True):
-    """A member of a classic group.
+    """The stored record of a member of a consumer group that uses the classic protocol (JoinGroup and SyncGroup).
 
     `instance` is the id that a static member keeps across restarts. `metadata` is what the member sent for the group leader.
     """

@@ -42,14 +42,14 @@ _STORED_PATTERN_TYPES: Final = (PatternType.LITERAL, PatternType.PREFIXED)
 
 
 class Permission(IntEnum):
-    """Whether an ACL denies or allows."""
+    """Kafka's codes for an ACL's permission type: deny or allow."""
 
     DENY = 2
     ALLOW = 3
 
 
 def error_fields(failure: KafkaError) -> dict[str, Any]:
-    """Return the error code and message of a result."""
+    """Return the `error_code` and `error_message` fields of a Kafka response entry that reports the exception `failure`."""
     return {"error_code": failure.code, "error_message": failure.reason}
 
 
@@ -72,7 +72,10 @@ async def change_users(
 
 
 async def _change_grants(broker: Broker, caller: Caller, grants: Sequence[Grant], field: str) -> dict[Grant, dict[str, Any]]:
-    """Add or remove `grants` for a Kafka ACL request, as `field` is "add" or "remove". Return the error fields for each grant."""
+    """Add the access rights `grants` to the cluster's ACLs if `field` is "add", or delete them if it is "remove".
+
+    Returns, for each grant, the error code and message for the Kafka response.
+    """
     results: dict[Grant, dict[str, Any]] = {}
     for first in range(0, len(grants), KAFKA_ACLS_PER_COMMAND_MAX):
         some = tuple(grants[first : first + KAFKA_ACLS_PER_COMMAND_MAX])
@@ -151,7 +154,10 @@ def _acl(grant: Grant) -> dict[str, Any]:
 
 
 def _matching(caller: Caller, wanted: Any) -> list[Grant]:
-    """Return the grants that an ACL filter matches. Raises KafkaError if the filter has an unknown value."""
+    """Return the stored ACLs that the filter `wanted` of a DescribeAcls or DeleteAcls request matches.
+
+    Raises KafkaError if the filter has an unknown resource type, pattern type, operation or permission.
+    """
     is_valid = (
         wanted.resource_type_filter in (ANY, *_RESOURCE_TYPES)
         and wanted.pattern_type_filter in (ANY, *PatternType)

@@ -24,7 +24,7 @@ Response = Mapping[str, Any] | None  # None if the client expects no response
 
 
 class Request(NamedTuple):
-    """A decoded request. `client` is the client id."""
+    """A decoded Kafka request as its handler receives it: the message, API version, client id (`client`) and connection."""
 
     message: Any
     version: int
@@ -71,7 +71,7 @@ Handler = Callable[["Broker", Request], Response | Awaitable[Response] | Deferre
 
 
 class Api(NamedTuple):
-    """One Kafka API and its handler.
+    """The definition of one Kafka API that the broker serves: its name, versions and handler function.
 
     - `versions` are the supported versions. `advertised` are those listed in ApiVersions, if they differ.
     - `read` and `write` are specialised codecs, for APIs where the generic one is too slow.

@@ -30,13 +30,17 @@ _ERROR_CODES: Final = {
 
 
 class StaleMetadataError(Exception):
-    """A request names a topic id that this broker does not know. Review it again after catching up with the metadata log."""
+    """Raised while authorizing a Kafka request that names a topic id that this broker does not know.
+
+    The caller should catch up with the cluster's metadata log, and then authorize the request again.
+    """
 
 
 class Review:
-    """The authorization of one Kafka request, which may answer the request, remove items from it, or change its response.
+    """The object on which the authorization checks of one Kafka request work before its handler runs.
 
-    `is_current` means that the broker has just caught up with the metadata log.
+    Through it, a check can answer the request, remove items from it, or change its response. `is_current` means that the broker
+    has just caught up with the metadata log.
     """
 
     __slots__ = ("_amendments", "broker", "caller", "is_answered", "is_current", "request", "response")
@@ -60,7 +64,10 @@ class Review:
         return self
 
     def error(self, operation: Operation, resource: ResourceType, name: str = CLUSTER_NAME) -> Fields | None:
-        """Return None if the client may perform the operation. Otherwise log the denial, and return a response's error fields."""
+        """Return None if the client may perform `operation` on the resource `name`.
+
+        Otherwise log the denial, and return the error code and message as fields of a Kafka response.
+        """
         return None if self.caller.check(operation, resource, name) else denial(operation, resource)
 
     def answer(self, response: Response) -> None:
@@ -160,10 +167,10 @@ class Require:
 
 @dataclass(frozen=True, slots=True)
 class RequireEach:
-    """Refuses those items of the request's list `items` on which the operation is not allowed, and lets the others through.
+    """An authorization step that checks `operation` on each item of a Kafka request's list `items`, and refuses those denied.
 
-    `name` is the item's field that names its resource, or "" if the item is the name. `results` is the response's list. The right
-    `unless_cluster` on the cluster allows all items.
+    `name` is the item's field that names its resource, or "" if the item is the name. The errors go into the response's list
+    `results`. A client that may perform the operation `unless_cluster` on the cluster is allowed all items.
     """
 
     operation: Operation
@@ -185,9 +192,10 @@ class RequireEach:
 
 @dataclass(frozen=True, slots=True)
 class ListDescribable:
-    """Removes the resources that the client may not describe from the response's list `results`, whose field `name` names them.
+    """An authorization step that removes from a Kafka response the resources that the client may not describe.
 
-    The right `unless_cluster` on the cluster shows all.
+    `results` is the response's list of resources, and `name` is the field that names each. A client that may perform the
+    operation `unless_cluster` on the cluster sees all.
     """
 
     resource: ResourceType

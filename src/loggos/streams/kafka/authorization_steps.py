@@ -87,7 +87,11 @@ def fetch(review: Review) -> None:
 
 
 def metadata(review: Review) -> None:
-    """Require DESCRIBE on each topic that is named, and list only such topics. The handler checks automatic creation."""
+    """Authorize a Metadata request: refuse each requested topic on which the client lacks DESCRIBE.
+
+    A request for all topics lists only those that the client may describe. The right to create a missing topic automatically is
+    checked later, by the request's handler.
+    """
     request = review.request
     wanted = request.message.topics
     if wanted is None or (request.version == 0 and not wanted):
@@ -110,7 +114,10 @@ def metadata(review: Review) -> None:
 
 
 def cluster_operations(review: Review) -> None:
-    """Report the operations that the client may perform on the cluster, or none unless it may describe the cluster."""
+    """Limit the `cluster_authorized_operations` field of a Kafka response to what the client may do on the cluster.
+
+    A client that may not describe the cluster is shown no operations.
+    """
     field = "cluster_authorized_operations"
     caller = review.caller
 
@@ -123,9 +130,10 @@ def cluster_operations(review: Review) -> None:
 
 
 def describe_topic_partitions(review: Review) -> None:
-    """Require DESCRIBE on each topic that is named, and list only such topics.
+    """Authorize a DescribeTopicPartitions request: refuse each requested topic on which the client lacks DESCRIBE.
 
-    A listing is turned into a request for those topics, because its paging cursor would otherwise name a hidden one.
+    A request for all topics is rewritten to name those that the client may describe. Filtering the response would not do, because
+    its paging cursor could reveal the name of another topic.
     """
     if review.request.message.topics:
         RequireEach(DESCRIBE, TOPIC, "topics", "name", "topics", refusals.topic)(review)
@@ -149,7 +157,10 @@ def hide_created_settings(review: Review) -> None:
 
 
 def delete_topics(review: Review) -> None:
-    """Require DELETE on each topic, or on the cluster. Only a client that may describe a topic learns its name or absence."""
+    """Authorize a DeleteTopics request: require DELETE on each topic, or on the cluster.
+
+    Without the right on the cluster, a client needs DESCRIBE on a topic to learn its name, or that a name does not exist.
+    """
     caller = review.caller
 
     def refuse_name(name: str) -> Fields | None:
@@ -174,7 +185,10 @@ def delete_topics(review: Review) -> None:
 
 @dataclass(frozen=True, slots=True)
 class RequireOnConfigs:
-    """Requires the operation on each topic or group whose settings a request names, and on the cluster for all other settings."""
+    """An authorization step for Kafka requests that read or change settings. It checks `operation` on each listed resource.
+
+    The settings of a topic or group need the right on that topic or group, and all others need it on the cluster.
+    """
 
     operation: Operation
     results: str
@@ -201,7 +215,10 @@ def find_coordinator(review: Review) -> None:
 
 
 def offset_fetch(review: Review) -> None:
-    """Require DESCRIBE on each group, and on each topic that is named. Of a group's other offsets, list only such topics."""
+    """Authorize an OffsetFetch request: require DESCRIBE on each group, and on each requested topic.
+
+    A request for all offsets of a group gets only those of the topics that the client may describe.
+    """
 
     def visible_topics(asked: Any, result: Mapping[str, Any]) -> Fields:
         topics = result.get("topics", ())
@@ -225,7 +242,10 @@ def offset_fetch(review: Review) -> None:
 
 
 def subscribed_topics(review: Review) -> None:
-    """Require DESCRIBE on all topics that a consumer names. The group coordinator filters those that its pattern matches."""
+    """Refuse a ConsumerGroupHeartbeat request unless the client has DESCRIBE on every topic that it subscribes to by name.
+
+    Topics that it subscribes to by regular expression are checked later, by the group coordinator.
+    """
     for name in review.request.message.subscribed_topic_names or ():
         if error := review.error(DESCRIBE, TOPIC, name):
             review.answer(error)

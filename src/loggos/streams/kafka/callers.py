@@ -12,7 +12,10 @@ AUDITED_DENIALS_MAX: Final = 16  # per request, which may name a great many reso
 
 
 class Caller:
-    """A client that a secured broker has admitted. Its rights never change: the connection is closed instead."""
+    """The identity and access rights of a client connected to a secured broker, against which its requests are authorized.
+
+    The rights are fixed for the life of the connection, which is closed if the user's rights change.
+    """
 
     def __init__(self, access: AccessControl, principal: Principal, client: Client) -> None:
         self.access = access

@@ -14,7 +14,7 @@ from loggos.streams.topics.settings import INT_MAX, TOPIC_SETTINGS, Range, Setti
 
 
 class ConfigSource(IntEnum):
-    """Where a setting's value comes from."""
+    """Kafka's codes for where a setting's value comes from, as DescribeConfigs reports them."""
 
     TOPIC = 1
     BROKER = 2  # set dynamically for this broker
@@ -80,7 +80,7 @@ def _broker_synonyms(broker: Broker, definition: SettingDefinition, name: str) -
 
 
 class StaticConfig(NamedTuple):
-    """A broker setting that is fixed at startup."""
+    """A broker setting that cannot change while the broker runs, with the value, source and description for DescribeConfigs."""
 
     name: str
     value: str

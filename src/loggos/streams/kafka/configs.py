@@ -28,7 +28,7 @@ Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, SettingDefin
 
 
 class ConfigResource(IntEnum):
-    """The type of a resource that has settings."""
+    """Kafka's codes for the type of resource, such as a topic or broker, whose settings a request reads or changes."""
 
     TOPIC = 2
     BROKER = 4
@@ -37,7 +37,7 @@ class ConfigResource(IntEnum):
 
 
 class ConfigOperation(IntEnum):
-    """An operation of IncrementalAlterConfigs."""
+    """Kafka's codes for how an IncrementalAlterConfigs request changes a setting: set, delete, append or subtract."""
 
     SET = 0
     DELETE = 1

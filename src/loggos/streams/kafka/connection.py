@@ -46,7 +46,7 @@ ANONYMOUS: Final = "ANONYMOUS"  # Kafka's name for an unauthenticated user
 
 
 class RawRequest:
-    """A request whose body is not decoded yet.
+    """A Kafka request as read from a connection, with its header parsed and its body not decoded yet.
 
     `body` starts after the client id. In flexible versions it therefore starts with the header's tagged fields.
     """
@@ -79,7 +79,7 @@ class RawRequest:
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
-    """One client connection.
+    """The asyncio protocol of one Kafka client's connection. It splits the input into requests, and sends responses in order.
 
     - `on_request(request)` may respond at once or later. `on_closed(self)` is called when the connection has closed.
     - `number` is higher for later connections to the same broker.

@@ -19,12 +19,12 @@ logger = logging.getLogger(__name__)
 
 
 class BudgetHolder(Protocol):
-    """A client connection whose memory counts against the broker's budget. `held` is the number of bytes that it uses."""
+    """The interface that the broker's memory limiter needs from a client connection. `held` is the bytes that it uses."""
 
     held: int
 
     def resume(self) -> None:
-        """Continue processing the connection's requests, because memory may be free again."""
+        """Continue processing the requests of this client connection, which was paused because the broker was short of memory."""
         ...
 
     def evict(self) -> None:
@@ -56,7 +56,7 @@ class MemoryBudget:
 
     @property
     def read_max(self) -> int:
-        """The most bytes to read from one connection at a time."""
+        """The most bytes to read from one connection at a time: what is left of the memory budget, kept within fixed bounds."""
         return min(max(self.free, KAFKA_GUARANTEED_BYTES), KAFKA_INPUT_BYTES)
 
     def allows(self, holder: BudgetHolder) -> bool:

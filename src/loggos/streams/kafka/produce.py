@@ -94,9 +94,10 @@ class PendingProduce(DeferredResponse):
     def _rejection(
         self, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
     ) -> AppendResult | None:
-        """Return the error with which a batch is rejected before it reaches its partition, or None.
+        """Return the error with which a produced batch is rejected before it is appended, or None if it may proceed.
 
-        These are the checks that depend on the request's version, the connection, or earlier requests.
+        This checks that this broker leads the partition, that the request's version allows the compression codec, that the
+        records can be decoded (for a sample of batches), and that no earlier batch of an unknown producer may be missing.
         """
         if partition.leader_state is None:
             return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)

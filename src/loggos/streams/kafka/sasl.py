@@ -27,14 +27,17 @@ NONCE_BYTES: Final = 18
 
 
 class Reply(NamedTuple):
-    """The server's next SASL message. `principal` is set if it completes the exchange."""
+    """The result of one step of a SASL exchange: the message `token` to send to the client.
+
+    `principal` is the authenticated user if this step completes the exchange, and otherwise None.
+    """
 
     token: bytes
     principal: Principal | None = None
 
 
 class Mechanism(Protocol):
-    """The server's side of one SASL exchange."""
+    """The interface of a SASL mechanism, such as PLAIN or SCRAM, on the server. One instance authenticates one client."""
 
     async def reply(self, token: bytes) -> Reply:
         """Return the reply to the client's next message. Raises SignInError, after a delay, if the exchange fails."""
@@ -42,14 +45,17 @@ class Mechanism(Protocol):
 
 
 async def _reject(access: AccessControl, user: str, client: Client, reason: str) -> SignInError:
-    """Count, log and delay an unacceptable SASL message like a wrong secret, and return the error to raise."""
+    """Treat an invalid SASL message as a failed sign-in of `user`, and return the SignInError for the caller to raise.
+
+    The failure is counted, logged and delayed exactly as a wrong password is.
+    """
     with suppress(SignInError):
         await access.sign_in_with(lambda: None, user, client)
     return SignInError(reason)
 
 
 class Plain:
-    """SASL PLAIN (RFC 4616): one message with an authorization id, the user's name and the secret."""
+    """The server's side of SASL PLAIN (RFC 4616), which authenticates one client by a user name and password in one message."""
 
     def __init__(self, access: AccessControl, client: Client) -> None:
         self._access = access
@@ -68,7 +74,11 @@ class Plain:
 
 
 class Scram:
-    """SASL SCRAM: a challenge, and then a proof, which may be made with any of the user's secrets that share the newest salt."""
+    """The server's side of a SASL SCRAM exchange with one client: it sends a challenge, and verifies the client's proof.
+
+    A user may have several passwords. The challenge can carry only one salt, that of the newest, so only the passwords with that
+    salt are accepted.
+    """
 
     def __init__(self, access: AccessControl, client: Client, mechanism: str, nonce: bytes) -> None:
         self._access = access
@@ -107,7 +117,10 @@ class Scram:
         return None
 
     def _verifiers(self, name: str) -> Iterator[tuple[int, ScramVerifier]]:
-        """Yield the user's verifiers for this mechanism, oldest first, each with the id of its credential."""
+        """Yield the stored SCRAM password hashes of the user `name` for this exchange's mechanism, oldest first.
+
+        A user may have several passwords, so each is yielded as (credential id, hash).
+        """
         user = self._access.users.users.get(name)
         for credential in user.credentials if user is not None else ():
             yield from [(credential.id, verifier) for verifier in credential.scram if verifier.mechanism == self._mechanism]

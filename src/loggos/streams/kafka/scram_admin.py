@@ -27,7 +27,7 @@ _TWICE: Final = {"error_code": Code.DUPLICATE_RESOURCE, "error_message": "the re
 
 
 def _iterations(users: UsersStateMachine, name: str) -> dict[str, int]:
-    """Return the iterations of a user's newest verifier for each mechanism, or nothing if the user is unknown."""
+    """Return the SCRAM iteration count of the user's newest password, by mechanism. The result is empty for an unknown user."""
     user = users.users.get(name)
     credentials = user.credentials if user is not None else ()
     return {verifier.mechanism: verifier.iterations for credential in credentials for verifier in credential.scram}
@@ -74,7 +74,10 @@ async def alter_users(broker: Broker, request: Request) -> Response:
 
 
 async def _alter(broker: Broker, caller: Caller, entry: Any) -> None:
-    """Apply one deletion or upsertion. Raises KafkaError if it is invalid, not allowed, or its outcome is unknown."""
+    """Set or delete one user's SCRAM password, as `entry` of an AlterUserScramCredentials request asks.
+
+    Raises KafkaError if the change is invalid or not allowed, or if it is unknown whether it was committed.
+    """
     users = caller.access.users
     mechanism = MECHANISMS.get(entry.mechanism)
     if mechanism is None:
@@ -96,7 +99,10 @@ async def _alter(broker: Broker, caller: Caller, entry: Any) -> None:
 
 
 def _verifier(mechanism: str, entry: Any) -> ScramVerifier:
-    """Derive the verifier of an upsertion. Raises KafkaError if its parameters are not acceptable."""
+    """Return the SCRAM keys to store for the salted password in `entry`, from an AlterUserScramCredentials request.
+
+    Raises KafkaError if the iteration count, or the length of the salt or of the salted password, is out of range.
+    """
     digest_bytes = hashlib.new(SCRAM_HASHES[mechanism]).digest_size
     problems = {
         f"the iterations must be between {ITERATIONS[0]} and {ITERATIONS[-1]}": entry.iterations not in ITERATIONS,

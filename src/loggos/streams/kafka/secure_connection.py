@@ -43,7 +43,10 @@ _TOKEN_BYTES: Final = range(4, KAFKA_SIGN_IN_BYTES_MAX + 1)  # no mechanism has 
 
 
 class RawToken(RawRequest):
-    """A SASL message that follows SaslHandshake version 0. It has a length but no header, and so has its response."""
+    """A SASL message from a client that used SaslHandshake version 0, wrapped so that it is handled like a Kafka request.
+
+    On the wire, it and its response have a length prefix but no Kafka header.
+    """
 
     __slots__ = ()
 
@@ -66,8 +69,9 @@ class RawToken(RawRequest):
 
 
 class SecureConnection(KafkaConnection):
-    """A connection to a secured broker. `caller` is None until its client is admitted.
+    """A Kafka client's connection to a secured broker, which serves requests only once the client is admitted.
 
+    A client is admitted by SASL, or as anonymous where that is allowed. `caller` has its identity, and is None until then.
     `signing_in` holds the server's connections that are not admitted yet, oldest first. `mechanism` is the SASL exchange in
     progress.
     """
@@ -134,9 +138,10 @@ class SecureConnection(KafkaConnection):
     # --- admission --------------------------------------------------------------------------------------------------------------
 
     def accepts(self, key: int) -> bool:
-        """Return whether a client that has not signed in may send the Kafka API `key`.
+        """Return whether a client that has not signed in may send a request with the Kafka API key `key`.
 
-        If allowed, it becomes an anonymous client.
+        The requests that signing in needs are always allowed. Any other is allowed only if the client may be anonymous, and then
+        admits it as such.
         """
         if key in _BEFORE_SIGN_IN:
             return True
@@ -167,7 +172,10 @@ class SecureConnection(KafkaConnection):
     # --- closing ----------------------------------------------------------------------------------------------------------------
 
     def _on_rights_changed(self) -> None:
-        """Close the connection. A client that is changing rights, perhaps its own, first gets the response."""
+        """Close the connection because its user's credentials or rights have changed, so that the client must sign in again.
+
+        If its request in progress is one that changes rights, it may be the cause, so its response is sent first.
+        """
         if self._in_progress and self._last_key in _CHANGING_RIGHTS:
             self.finish()
         else:
@@ -181,7 +189,10 @@ class SecureConnection(KafkaConnection):
         return self._is_finishing or super()._is_blocked()
 
     def resume(self) -> None:
-        """Process the buffered input, or close the connection if its last response is sent."""
+        """Continue processing the client's buffered requests after a pause.
+
+        If `finish` has marked the connection for closing and no response is outstanding, close it instead.
+        """
         if self._is_finishing and not self._waiting:
             self.close()
         else:

@@ -24,12 +24,15 @@ SIGNING_IN_SHARE: Final = 4  # connections that have not signed in can displace 
 
 
 def secure_apis() -> list[Api]:
-    """Return the APIs of a secured broker, without their authorization."""
+    """Return the definitions of the Kafka APIs that a secured broker serves. Their handlers do not check access rights yet."""
     return list({api.name: api for module in (*MODULES, *SECURE_MODULES) for api in module.APIS}.values())
 
 
 class SecureKafkaServer(KafkaServer):
-    """Serves Kafka's protocol to the users that `access` knows, and to anonymous clients until security is enforced."""
+    """The Kafka server of a secured broker, which authenticates clients and authorizes requests against the users in `access`.
+
+    Anonymous clients are served too, as long as the cluster does not enforce security.
+    """
 
     connection_type = SecureConnection
 
@@ -46,9 +49,10 @@ class SecureKafkaServer(KafkaServer):
         )
 
     def _evict_idlest(self) -> None:
-        """Close a connection to stay within the connection limit.
+        """Close one connection to stay within the connection limit: normally the one that has been idle longest.
 
-        If many clients have not signed in, it is the oldest of those.
+        If connections that have not signed in exceed their share of the limit, the oldest of those is closed instead, so that
+        they cannot crowd out authenticated clients.
         """
         if len(self._signing_in) > self._connections_max // SIGNING_IN_SHARE:
             oldest = next(iter(self._signing_in))

@@ -83,7 +83,7 @@ class ServedApi:
 
 
 class KafkaServer:
-    """Serves Kafka's protocol on at most `connections_max` connections."""
+    """The server for Kafka's protocol: it decodes requests and calls their handlers, on at most `connections_max` connections."""
 
     def __init__(
         self,

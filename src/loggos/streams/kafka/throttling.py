@@ -18,7 +18,7 @@ MUTATIONS: Final = "changes"  # a response key that is not sent: the number of p
 
 
 class RequestThrottler:
-    """Charges requests to their clients' quotas on one broker."""
+    """The component that counts Kafka requests against their clients' quotas on one broker, and computes throttle times."""
 
     def __init__(self, quotas: Quotas, clock: Clock) -> None:
         self._throttle = QuotaThrottle(quotas)

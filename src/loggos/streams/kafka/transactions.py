@@ -89,7 +89,11 @@ async def add_partitions_to_txn(broker: Broker, request: Request) -> Response:
 async def _add(
     broker: Broker, request: Request, name: str, identity: ProducerIdentity, topics: Any, verify_only: bool = False
 ) -> list[dict[str, Any]]:
-    """Add all these partitions to the transaction, or none. With `verify_only`, only check that they are in it."""
+    """Add the partitions in `topics` to the transaction of the transactional id `name`: all of them, or none.
+
+    With `verify_only`, only check that they are in it. Returns the AddPartitionsToTxn results by topic, with an error code for
+    each partition.
+    """
     keys: list[PartitionKey] = []
     errors: dict[tuple[str, int], Code] = {}
     for entry in topics:

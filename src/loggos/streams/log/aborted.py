@@ -37,7 +37,7 @@ class Spilled(NamedTuple):
 
 
 class AbortedIndex:
-    """The aborted transactions of one partition.
+    """An in-memory index of one partition's aborted transactions, by which a fetch finds those that overlap its offsets.
 
     `entries` are in the order of their abort markers, and change only through the methods. `spilled` describes the older ones,
     which are also saved in a file (aborted_file.py).

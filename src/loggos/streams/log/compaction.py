@@ -52,7 +52,11 @@ _KEY_BYTES: Final = 16  # longer keys are replaced by a digest of this size
 
 
 def compactable(log: PartitionLog, now_ms: int) -> list[Segment]:
-    """Return the segments to compact, or an empty list if compaction is not due."""
+    """Return the closed segments of `log` to compact, or an empty list if it needs no compaction.
+
+    It needs compaction if min.cleanable.dirty.ratio is reached, max.compaction.lag.ms has passed, or tombstones have expired.
+    Segments beyond the last stable offset, or younger than min.compaction.lag.ms, are left out.
+    """
     if COMPACT not in log.settings.cleanup_policy or log.has_pending_truncation:
         return []
     if not log.producers.is_complete:  # an open transaction may be unknown, and its records would replace committed ones
@@ -159,7 +163,7 @@ def _span_ms(first: Segment, last: Segment) -> int:
 
 
 class Compaction:
-    """One compaction pass over one partition."""
+    """A job that compacts one partition's log once, rewriting its closed segments to keep only the latest record of each key."""
 
     def __init__(
         self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, now_ms: int

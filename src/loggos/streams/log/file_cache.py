@@ -10,7 +10,7 @@ from loggos.base.limits import STREAMS_FILES_DIVISOR, STREAMS_FILES_MAX
 
 
 class CachedFile:
-    """An open file and the number of its current users."""
+    """An entry in the cache of open files: a file, and how many callers are using it, which keeps it from being closed."""
 
     __slots__ = ("file", "path", "users")
 

@@ -67,7 +67,10 @@ async def search(log: PartitionLog, key: bytes, end: int) -> KeySearch:
 
 
 async def _stored(log: PartitionLog) -> AsyncIterator[tuple[Segment | None, Buffer]]:
-    """Yield all record batches of a partition's log as (segment, buffer) pairs. The segment is None if none is assigned yet."""
+    """Yield all record batches of a partition's log, from disk and then from memory, as (segment, buffer) pairs.
+
+    The segment is the one that holds or will hold the batches. It is None for those that the disk writer has not taken yet.
+    """
     segments = list(log.segments)
     filed = log.filed
     unfiled = [(segments[-1] if each.end <= log.submitted else None, each.records) for each in log.recent if each.base >= filed]
@@ -81,7 +84,10 @@ async def _stored(log: PartitionLog) -> AsyncIterator[tuple[Segment | None, Buff
 
 
 class KeyRemoval(Compaction):
-    """Rewrites closed segments without the records of `key` before the offset `end`, except its bare tombstones."""
+    """A job that erases one record key from a partition, by rewriting closed segments without its records before offset `end`.
+
+    Tombstones without headers stay, because they hold nothing but the key.
+    """
 
     def __init__(
         self, files: FileCache, segments: SegmentManager, writer: PartitionWriter, log: PartitionLog, key: bytes, end: int
@@ -91,9 +97,10 @@ class KeyRemoval(Compaction):
         self._end = end
 
     async def run(self, segments: Sequence[Segment]) -> None:
-        """Replace each of the segments.
+        """Rewrite each of `segments` without the records of the key that is being erased.
 
-        Raises CorruptRecordsError, OutOfSpaceError, or FileNotFoundError if the log changes meanwhile or a backup holds it.
+        Raises CorruptRecordsError, OutOfSpaceError, or FileNotFoundError if the log changes meanwhile or a running backup forbids
+        removing records.
         """
         for segment in segments:
             if segment not in self._ends:

@@ -50,7 +50,7 @@ def _zero_watermark() -> int:
 
 
 class PartitionLog:
-    """One partition's log.
+    """The storage of one partition on this broker: its segment files, and its most recent record batches in memory.
 
     `name` is the path prefix of its files. `wake(log)` is called when there is something to write. `flushed` is the offset up to
     which the log is durable, and only `mark_flushed` advances it.
@@ -222,7 +222,11 @@ class PartitionLog:
         return self.end > self.submitted and not self.has_pending_truncation
 
     def needs_segment(self) -> bool:
-        """Return whether the next batch to write needs a new segment."""
+        """Return whether a segment must be created before the next appended batch can be written to disk.
+
+        That is so if the log has none, or if the batch would take the active one beyond segment.bytes, segment.ms or
+        max.compaction.lag.ms.
+        """
         if not self.has_unwritten():
             return False
         size = self.segments[-1].size + self.unfiled if self.segments else 0
@@ -249,7 +253,7 @@ class PartitionLog:
         return 0 if written is None else written.last_ms - written.first_ms
 
     def _recent_index(self, offset: int) -> int:
-        """Return the index of the first cached batch that starts at or after this offset."""
+        """Return the position, in the in-memory list of recent batches, of the first one that starts at or after `offset`."""
         return bisect_left(self.recent, (offset,))
 
     def take_unwritten(self) -> Sequence[CachedBatch]:

@@ -44,7 +44,7 @@ class SequenceError(Exception):
 
 
 class BatchMetadata(NamedTuple):
-    """The sequence range and offset range of an appended batch."""
+    """The sequence numbers and offsets of a batch that a producer has appended, kept so that a retry of it is recognised."""
 
     first: int  # sequence number
     last: int
@@ -81,7 +81,7 @@ class CompletedTransaction(NamedTuple):
 
 
 class _Packed(msgspec.Struct, frozen=True, array_like=True):
-    """The producer state as it is stored in a checkpoint."""
+    """The serialised form of a partition's producer state (sequence numbers and transactions), saved for a quick restart."""
 
     known: dict[int, ProducerState]
     aborted: list[Aborted]
@@ -91,7 +91,10 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Producers:
-    """The producer state of one partition. `known` is keyed by producer id."""
+    """Tracks the idempotent and transactional producers of one partition, to detect duplicate batches and open transactions.
+
+    `known` has the state of each producer, by producer id.
+    """
 
     def __init__(self) -> None:
         self.known: dict[int, ProducerState] = {}
@@ -254,7 +257,10 @@ class Producers:
         self.is_complete = True
 
     def expire_idle(self, start: int = 0) -> None:
-        """Forget producers that have appended nothing since the last call, and aborted transactions before offset `start`."""
+        """Forget the producers that have no open transaction and have appended nothing since the last call.
+
+        Also forget the aborted transactions that ended before `start`, the log start offset.
+        """
         self.forget_aborted(start)
         idle = [
             producer

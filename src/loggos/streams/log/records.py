@@ -21,7 +21,7 @@ _CODEC: Final = 7  # the mask of the codec in a batch's attributes
 
 
 class BatchRecord(NamedTuple):
-    """One record. `time` and `offset` are deltas from those of the batch, and `whole` is the encoded record."""
+    """One decoded Kafka record. `time` and `offset` are deltas from those of its batch, and `whole` is the encoded record."""
 
     time: int
     offset: int

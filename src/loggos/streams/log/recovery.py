@@ -24,9 +24,10 @@ _ENDLESS = 1 << 63
 
 
 def checkpoint_of(log: PartitionLog) -> PartitionCheckpoint | None:
-    """Return the state of a partition's log to save for a quick restart.
+    """Return a summary of a partition's log to save on disk, so that a restart need not read its segments.
 
-    Returns None while a truncation is pending or the producer state is incomplete.
+    Returns None if no consistent summary exists: a truncation has not reached the disk, or the producer state must first be
+    rebuilt from the log.
     """
     producers = None if log.has_pending_truncation else log.producers.packed(log.filed)
     if producers is None:
@@ -111,7 +112,10 @@ def replay(log: PartitionLog, entry: JournalEntry) -> None:
 
 
 class _SegmentScan:
-    """Verifies the part of a segment file after the checkpoint, and adds its batches up to the offset `until` to the log."""
+    """A reader that recovers one segment file at startup: it verifies the batches that the saved checkpoint does not cover.
+
+    It adds those before the offset `until` to the partition's log.
+    """
 
     def __init__(self, log: PartitionLog, segment: Segment, until: int) -> None:
         self._log = log

@@ -141,7 +141,10 @@ class CompactionPass(NamedTuple):
 
 
 class WriteTimes(NamedTuple):
-    """When this broker first and last wrote a batch without a timestamp to a segment. Retention uses these times instead."""
+    """The times at which this broker first and last wrote a batch without a timestamp to a segment.
+
+    Retention uses them to tell the age of a segment whose records have no timestamps.
+    """
 
     first_ms: int
     last_ms: int

@@ -15,7 +15,7 @@ from loggos.streams.log.segment import INDEX, Segment, SegmentIndex, decode_inde
 
 
 class ReadResult(NamedTuple):
-    """Buffers of whole batches, and the offset after them."""
+    """The result of reading a partition's log: buffers of whole record batches (`chunks`), and the offset after them (`end`)."""
 
     chunks: list[Buffer]
     end: int

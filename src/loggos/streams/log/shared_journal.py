@@ -138,10 +138,10 @@ class SharedJournal:
         self._needed = self._first
 
     async def wipe_unneeded(self) -> None:
-        """Overwrite the inactive file with zeros, and what is left of earlier blocks in the active one.
+        """Overwrite the obsolete data in the write-ahead journal's two files with zeros, so that erased records leave the disk.
 
-        Call this after `switch_file` and `free_other`, with no write in between. An empty write first records that the inactive
-        file is not needed any more.
+        That is all of the inactive file, and the unused rest of the active one. Call this after `switch_file` and `free_other`,
+        with no write in between. An empty write first records that recovery does not need the inactive file.
         """
         assert self.is_other_free and not self._position
         await self.write([])

@@ -41,7 +41,7 @@ DIRECTORY: Final = "topics"
 
 
 class PartitionStore:
-    """The partition logs of one node.
+    """The storage engine that holds all partition logs of one node, and runs their recovery, retention and compaction.
 
     Call `await open()` before anything else. Call `close()` at shutdown, so that the next start reads almost nothing.
     """

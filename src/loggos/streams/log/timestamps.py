@@ -17,7 +17,7 @@ from loggos.streams.topics.settings import TopicSettings
 
 
 class TimestampValidator:
-    """Validates the timestamps of one partition's batches."""
+    """Applies a topic's timestamp settings to one partition's produced batches: checks their bounds, or sets append times."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -50,7 +50,7 @@ def _can_roll(log: PartitionLog) -> bool:
 
 
 class _SegmentWrite(NamedTuple):
-    """The batches to write to one segment file."""
+    """One pending disk write: record batches of a partition, and the segment and open file to which they are appended."""
 
     log: PartitionLog
     segment: Segment
@@ -59,7 +59,7 @@ class _SegmentWrite(NamedTuple):
 
 
 class PartitionWriter:
-    """The write loop for all partitions of a node.
+    """The background task that writes the appended batches of all partitions of a node to disk, by group commit.
 
     `written(logs)` is called when batches of these logs have reached the disk, or have moved from the shared write-ahead journal
     to their segments. `recent_max` is the size in bytes of the cache of recent batches.

@@ -39,9 +39,9 @@ Entity = tuple[tuple[str, str], ...]  # sorted (entity type, name) pairs
 
 
 class Quota(Record, frozen=True):
-    """The client quotas of one entity, such as a user or client id.
+    """The stored record of the client quotas of one entity, such as a user or client id.
 
-    The values in `limits` are text, because tables hold no floats.
+    The values in `limits` are text, because the replicated state machine's tables hold no floats.
     """
 
     entity: Entity
@@ -49,7 +49,7 @@ class Quota(Record, frozen=True):
 
 
 class ChangeQuota(Command, frozen=True, tag=60):
-    """Set the quotas in `limits` for an entity, such as a user or client id, and remove the quotas named in `dropped`."""
+    """Log command that sets the quotas in `limits` for an entity, such as a user or client id, and removes those in `dropped`."""
 
     entity: Entity
     limits: tuple[tuple[str, str], ...]
@@ -57,7 +57,7 @@ class ChangeQuota(Command, frozen=True, tag=60):
 
 
 class ClientIdentity(NamedTuple):
-    """The attributes of a client by which its quota is found."""
+    """The user name, client id and IP address of a Kafka client, by which the quota that applies to it is looked up."""
 
     user: str
     client: str

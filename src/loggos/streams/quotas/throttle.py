@@ -28,7 +28,7 @@ class _Usage:
 
 
 class QuotaThrottle:
-    """Tracks quota usage on one broker."""
+    """A rate limiter that tracks clients' usage of their quotas on one broker, and computes how long each must be throttled."""
 
     def __init__(self, quotas: Quotas) -> None:
         self._quotas = quotas

@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 
 class FollowerContext(Protocol):
-    """What the follower's end of a replication connection needs from its broker."""
+    """The interface that the follower's end of a replication connection needs from its broker."""
 
     @property
     def partitions(self) -> dict[PartitionKey, LocalReplica]:

@@ -50,7 +50,7 @@ ACKS_INTERNAL = -2  # like ACKS_ALL, but for the broker's own batches, which ign
 
 
 class AppendResult(NamedTuple):
-    """The result of an append: the batch's base offset, or an error code with its reason."""
+    """The result of appending a batch to a partition: its base offset, or a Kafka error code with its reason."""
 
     error: int
     base: int = -1
@@ -71,7 +71,7 @@ def _has_records(found: ReadResult) -> bool:
 
 
 class PartitionContext(Protocol):
-    """What a partition's local replica needs from its broker."""
+    """The interface that a partition's local replica needs from its broker."""
 
     @property
     def node(self) -> int:
@@ -114,7 +114,7 @@ class PartitionContext(Protocol):
 
 
 class LocalReplica:
-    """This broker's replica of one partition.
+    """This broker's replica of one partition. As leader it appends and replicates batches, and as follower it copies them.
 
     `row` is the partition's metadata, and `leader_state` is None unless this replica leads.
     """
@@ -339,10 +339,10 @@ class LocalReplica:
     # --- producing -----------------------------------------------------------------------------------------------------------
 
     def produce(self, records: memoryview, acks: int, on_done: AppendCallback, *, is_oldest: bool = False) -> None:
-        """Append one batch, and call `on_done` once with the result.
+        """Append a producer's batch as the partition's leader, and call `on_done` once with its base offset or an error.
 
-        `is_oldest` means that no earlier batch of this producer can be missing, so a new producer may start at a sequence above
-        0.
+        Success is reported when the batch is as durable as `acks` requires. `is_oldest` means that no earlier batch of this
+        producer can be missing, so a producer that the partition does not know may start at a sequence number above 0.
         """
         leader_state = self.leader_state
         if leader_state is None:

@@ -14,7 +14,7 @@ from loggos.streams.replicas.wire import PartitionId
 
 
 class ReplicaChannel(Protocol):
-    """The leader's replication connection to a follower's broker. `ReplicaLink` implements it."""
+    """The interface through which a partition's leader sends records to a follower's broker. `ReplicaLink` implements it."""
 
     def open(self, remote: RemoteReplica) -> None:
         """Ask the follower replica `remote` to truncate its log to match the leader's, and to report its log end offset.

@@ -58,7 +58,7 @@ def _count_leaders(topics: Topics, follower: int) -> int:
 
 
 class ReplicationThrottle:
-    """Enforces the replication throttles on one leading broker."""
+    """A rate limiter for the data that one broker, as leader, sends to out-of-sync replicas (Kafka's replication throttles)."""
 
     def __init__(self) -> None:
         self._free_s: dict[tuple[str, int], float] = {}  # for each throttle, the time at which the bytes sent so far are paid off

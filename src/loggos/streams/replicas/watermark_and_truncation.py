@@ -58,5 +58,8 @@ def watermark(known: int, ends: Mapping[Replica, int], maximal: Sequence[Replica
 
 
 def may_join(end: int, watermark: int, epoch_start: int) -> bool:
-    """Return whether a follower with this durable end offset may be proposed for the ISR."""
+    """Return whether a follower whose log is durable up to offset `end` has caught up enough to join the ISR.
+
+    It must have reached both the high watermark and `epoch_start`, the first offset of the current leader epoch.
+    """
     return end >= watermark and end >= epoch_start

@@ -20,7 +20,7 @@ STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be prop
 
 
 class AddPartitions(Command, frozen=True, tag=6):
-    """Add partitions to a topic, if it still has `previous_count` of them.
+    """Log command that adds partitions to a topic, if it still has `previous_count` of them.
 
     `assignment` lists the replicas of each added partition.
     """
@@ -31,14 +31,18 @@ class AddPartitions(Command, frozen=True, tag=6):
 
 
 class AddPartitionsWithGoal(AddPartitions, frozen=True, tag=15):
-    """Add partitions, and record for the rebalancer their full replication factor and whether a user chose the assignment."""
+    """Log command that adds partitions to a topic, and also stores what automatic replica rebalancing needs to know.
+
+    `replication_factor` is the number of replicas to reach once there are enough brokers. `is_pinned` means that a user chose the
+    assignment, so the replicas are not moved for balance.
+    """
 
     replication_factor: int = 0
     is_pinned: bool = False
 
 
 class ChangeSettings(Command, frozen=True, tag=7):
-    """Replace a topic's settings, if they still equal `expected`."""
+    """Log command that replaces a topic's settings, if they still equal `expected`."""
 
     topic: TopicId
     expected: tuple[Setting, ...]
@@ -46,12 +50,13 @@ class ChangeSettings(Command, frozen=True, tag=7):
 
 
 class ReassignPartition(Command, frozen=True, tag=8):
-    """Move a partition's replicas to `nodes`, with the preferred leader first. Empty `nodes` cancel the reassignment in progress.
+    """Log command that moves a partition's replicas to `nodes`, preferred leader first, at a user's request.
+
+    Empty `nodes` cancel the reassignment in progress. From the feature level REBALANCE_LEVEL on, `nodes` also set the replication
+    factor, and automatic balancing leaves the partition alone afterwards.
 
     Adding a node starts a new leader epoch, even though the leader stays. The node may have had the partition before and deleted
     it since, so its earlier acknowledgements must not count.
-
-    This is a user's choice. From REBALANCE_LEVEL on, it pins the partition, and `nodes` set its replication factor.
     """
 
     topic: TopicId
@@ -61,20 +66,24 @@ class ReassignPartition(Command, frozen=True, tag=8):
 
 
 class MovePartition(ReassignPartition, frozen=True, tag=16):
-    """A reassignment by the rebalancer. It keeps the replication factor, and elects the preferred leader if it can."""
+    """Log command by which automatic rebalancing, rather than a user, reassigns a partition's replicas.
+
+    It keeps the replication factor, and elects the preferred leader if it can.
+    """
 
 
 class ElectPreferred(Command, frozen=True, tag=9):
-    """Make the preferred replica the leader of each listed partition, where it is eligible. Returns how many leaders changed.
+    """Log command that makes the preferred replica the leader of each listed partition, if it is live and in the ISR.
 
-    `partitions` are (topic id, number, partition epoch). A partition whose epoch has changed since is skipped.
+    It returns how many leaders changed. A broker that is shutting down is not elected. `partitions` are (topic id, number,
+    partition epoch). A partition whose epoch has changed since is skipped.
     """
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
 
 class ElectUnclean(Command, frozen=True, tag=10):
-    """Elect a replica outside the ISR for a partition without a leader. The records that it lacks are lost."""
+    """Log command that elects a replica outside the ISR for a partition without a leader. The records that it lacks are lost."""
 
     topic: TopicId
     number: int
@@ -82,7 +91,10 @@ class ElectUnclean(Command, frozen=True, tag=10):
 
 
 class DeleteBefore(Command, frozen=True, tag=11):
-    """Advance a partition's log start offset for DeleteRecords. Its leader proposes this, after checking the high watermark."""
+    """Log command that advances a partition's log start offset for a DeleteRecords request.
+
+    The partition's leader proposes it, after checking that the offset is not above the high watermark.
+    """
 
     topic: TopicId
     number: int
@@ -91,7 +103,7 @@ class DeleteBefore(Command, frozen=True, tag=11):
 
 
 class ChangeBrokerSettings(Command, frozen=True, tag=12):
-    """Replace the dynamic settings of one broker, or of all brokers if `node` is 0, if they still equal `expected`."""
+    """Log command that replaces the dynamic settings of one broker, or of all if `node` is 0, if they still equal `expected`."""
 
     node: int
     expected: tuple[Setting, ...]
@@ -99,7 +111,7 @@ class ChangeBrokerSettings(Command, frozen=True, tag=12):
 
 
 class ReportStalls(Command, frozen=True, tag=19):
-    """Store why followers of a partition make no progress, as its leader reports. This only informs operators."""
+    """Log command by which a partition's leader stores why followers make no progress. This only informs operators."""
 
     topic: TopicId
     number: int

@@ -47,7 +47,7 @@ PRODUCER_ID_BLOCK: Final = 1_000  # how many producer ids a broker reserves at a
 
 
 class CreateTopic(Command, frozen=True, tag=1):
-    """Create a topic. `assignment` lists the replicas of each partition."""
+    """Log command that creates a topic. `assignment` lists the replicas of each partition."""
 
     id: TopicId
     name: str
@@ -56,29 +56,34 @@ class CreateTopic(Command, frozen=True, tag=1):
 
 
 class CreateTopicWithGoal(CreateTopic, frozen=True, tag=14):
-    """Create a topic, and record for the rebalancer its full replication factor and whether a user chose the assignment."""
+    """Log command that creates a topic, and also stores what automatic replica rebalancing needs to know.
+
+    `replication_factor` is the number of replicas to reach once there are enough brokers. `is_pinned` means that a user chose the
+    assignment, so the replicas are not moved for balance.
+    """
 
     replication_factor: int = 0
     is_pinned: bool = False
 
 
 class DropTopic(Command, frozen=True, tag=2):
-    """Delete a topic and its partitions."""
+    """Log command that deletes a topic and its partitions."""
 
     id: TopicId
 
 
 class ElectLeaders(Command, frozen=True, tag=3):
-    """Elect a leader for each listed partition that needs one and has an eligible replica. Returns how many partitions changed.
+    """Log command that elects a leader for each listed partition whose leader has failed or is shutting down, where possible.
 
-    `partitions` are (topic id, number, partition epoch). A partition whose epoch has changed since is skipped.
+    It returns how many partitions changed. `partitions` are (topic id, number, partition epoch). A partition whose epoch has
+    changed since is skipped.
     """
 
     partitions: tuple[tuple[TopicId, int, int], ...]
 
 
 class ChangeIsr(Command, frozen=True, tag=4):
-    """Replace a partition's ISR at its leader's request. `members` are (node id, broker epoch) pairs."""
+    """Log command that replaces a partition's ISR at its leader's request. `members` are (node id, broker epoch) pairs."""
 
     topic: TopicId
     number: int
@@ -88,11 +93,14 @@ class ChangeIsr(Command, frozen=True, tag=4):
 
 
 class ReserveProducerIds(Command, frozen=True, tag=5):
-    """Reserve a block of PRODUCER_ID_BLOCK unused producer ids for a broker. Returns the first one."""
+    """Log command that reserves a block of PRODUCER_ID_BLOCK unused producer ids for a broker, and returns the first one."""
 
 
 class ReportLogEnd(Command, frozen=True, tag=13):
-    """Report an ISR member's log end offset after a restart has lost its unsynced records. The longest log is then elected."""
+    """Log command by which an ISR member reports its log end offset, so that the replica with the longest log can be elected.
+
+    This is needed in a topic that acknowledges writes before syncing them, after all ISR members have restarted.
+    """
 
     topic: TopicId
     number: int
@@ -175,9 +183,9 @@ class Topics:
         return next(replica for replica in self.live_replicas(topic) if replica.node == node)
 
     def elect(self, partition: PartitionRow) -> PartitionRow | None:
-        """Return the partition's metadata after electing a leader, if it needs one, and completing a reassignment that is ready.
+        """Return the partition's metadata with a leader elected, if its leader has failed or is shutting down.
 
-        Returns None if nothing changes.
+        A reassignment whose added replicas are all in sync is completed too. Returns None if nothing changes.
         """
         for wanted in dict.fromkeys((_complete_reassignment(partition), partition)):
             found = self._with_clean_leader(wanted)
@@ -240,7 +248,7 @@ class Topics:
         )
 
     def can_elect_preferred(self, partition: PartitionRow) -> bool:
-        """Return whether the preferred leader is eligible but does not lead."""
+        """Return whether the preferred replica does not lead the partition, but is live, in the ISR and not shutting down."""
         first = partition.replicas[0]
         is_eligible = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
         leads = partition.leader == first and self.has_leader(partition)

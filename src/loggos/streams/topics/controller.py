@@ -34,17 +34,18 @@ def elections(topics: Topics, changed: Sequence[Collection[Any]]) -> list[Comman
 
 
 class LeaderBalancer:
-    """Moves leadership back to preferred leaders. It runs only periodically, so that leadership does not flap."""
+    """The controller's task that moves partitions back to their preferred leaders. It runs periodically, to avoid flapping."""
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
         self._due_ms: int | None = None
 
     def steps(self, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int]:
-        """Return the commands that move partitions back to their preferred leaders, if that is due, and when it is next due.
+        """Return the log commands that move partitions back to their preferred leaders, and the time at which to call this again.
 
-        `cluster_ms` is the current time on the cluster's replicated clock, and `changed` is not used. The first call returns no
-        commands, because brokers and ISRs are still changing just after this node became the controller.
+        Commands are returned at most once per LEADERS_REVIEW_MS. `cluster_ms` is the current time on the cluster's replicated
+        clock, and `changed` is not used. The first call returns no commands, because brokers and ISRs are still changing just
+        after this node became the controller.
         """
         is_due = self._due_ms is not None and cluster_ms >= self._due_ms
         if is_due or self._due_ms is None:

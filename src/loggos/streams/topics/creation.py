@@ -21,7 +21,7 @@ Assignment = tuple[tuple[int, ...], ...]  # the nodes of each partition, the pre
 
 
 class TopicSpec(NamedTuple):
-    """A requested topic.
+    """The parameters of a request to create a topic.
 
     `partitions` and `replication_factor` are None for the configured defaults. `assignment` is empty if the broker is to place
     the replicas.

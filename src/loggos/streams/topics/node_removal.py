@@ -20,7 +20,10 @@ def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:
 
 
 def may_have_data(topics: Topics, replica: Replica) -> bool:
-    """Return False if the broker of an ISR member has come back with another data directory, and otherwise True."""
+    """Return whether the broker of the ISR member `replica` may still have its records.
+
+    That is false only if the broker is live with another data directory than the one with which it joined the ISR.
+    """
     broker = topics.brokers.get(replica.node)
     return broker is None or broker.directory == replica.directory
 
@@ -66,7 +69,11 @@ def _without(partition: PartitionRow, node: int) -> PartitionRow:
 
 
 def _restarted(topics: Topics, partition: PartitionRow) -> PartitionRow:
-    """Return a partition that has lost its last in-sync replica, led by a live stale replica, or else by an empty one."""
+    """Return the metadata that brings a partition back online, with data loss, after its last in-sync replica was removed.
+
+    A live out-of-sync replica becomes the leader. If there is none, the broker that leads the fewest partitions does, with an
+    empty log.
+    """
     live = [node for node in partition.replicas if node in topics.brokers]
     leader = live[0] if live else min(topics.brokers.keys(), key=lambda node: (topics.led_by.count(node), node))
     replicas = tuple(dict.fromkeys((leader, *partition.assigned)))

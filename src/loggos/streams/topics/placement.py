@@ -45,7 +45,10 @@ def _zone_of(rack: str) -> str:
 
 
 def crowding(racks: Sequence[str]) -> tuple[int, int]:
-    """Return how much replicas in these racks ("zone/rack") share zones, and how much they share racks. Lower is safer."""
+    """Return two scores for a partition whose replicas are in `racks` ("zone/rack"): how they cluster in zones, and in racks.
+
+    Each is the sum of the squared replica counts per zone or rack, so lower means better spread.
+    """
     zones = [_zone_of(rack) for rack in racks]
     return sum(map(zones.count, zones)), sum(map(racks.count, racks))
 

@@ -29,7 +29,7 @@ Nodes = tuple[int, ...]
 
 
 class BrokerLayout(NamedTuple):
-    """Where replicas belong.
+    """The input to replica rebalancing that says which brokers may hold replicas, and in which racks they are.
 
     `racks` has the rack of each broker that stays in the cluster, whether it is live or not. `must_replace` lists the draining
     nodes whose replicas may not be dropped, even if no broker is left to take them.
@@ -40,7 +40,7 @@ class BrokerLayout(NamedTuple):
 
 
 class MovePlan:
-    """Plans one round of partition reassignments, which replace missing replicas and balance the brokers.
+    """A planner for one round of partition reassignments, which replace missing replicas and balance the brokers.
 
     Each decision assumes that the reassignments in progress, and the earlier ones of this round, succeed.
     """
@@ -54,7 +54,11 @@ class MovePlan:
         self._leads = Counter([row.replicas[0] for row in topics.partitions])
 
     def moves(self) -> list[MovePartition]:
-        """Return the moves to start, so that at most PARTITION_MOVES_MAX partitions are being copied."""
+        """Return the partition reassignments to start next, so that at most PARTITION_MOVES_MAX partitions are being copied.
+
+        Those that replace missing or departing replicas come first. Others, which balance the brokers, are returned only if there
+        are none of those and all brokers are up.
+        """
         moving = [row for row in self._topics.partitions if row.is_reassigning]
         resting = [row for row in self._topics.partitions if not row.is_reassigning]
         # A move that waits for a broker to return must not hold up the others.
@@ -83,9 +87,10 @@ class MovePlan:
     # --- repairs ----------------------------------------------------------------------------------------------------------------
 
     def repaired(self, row: PartitionRow) -> Nodes:
-        """Return the nodes that the partition should have: without those that leave, and as many as its replication factor.
+        """Return the nodes that should hold the partition `row`, with live brokers in place of those that leave the cluster.
 
-        A replica that nothing can replace yet stays in the result.
+        Brokers are also added until the replication factor is reached. A departing node may stay in the result if no broker can
+        replace it yet.
         """
         unwanted = [node for node in row.assigned if node not in self._racks]
         if any(node not in self._racks for node in row.removing):  # a drain does not wait for a target that went down
@@ -107,7 +112,8 @@ class MovePlan:
     def _reduced(self, row: PartitionRow, nodes: Sequence[int]) -> Nodes:
         """Return `nodes`, the planned replicas of the partition `row`, without the departing nodes that no broker can replace.
 
-        Such a node is kept if dropping it is unsafe, or if its drain does not allow a lower replication factor.
+        That lowers the number of replicas. So a departing node that holds one is kept unless every remaining broker is a planned
+        replica, those are live and none lags, and the operator has accepted a lower replication factor.
         """
         staying = [node for node in nodes if node in self._racks]
         has_every_broker = bool(staying) and len(staying) == len(self._racks)
@@ -147,7 +153,11 @@ class MovePlan:
         return best
 
     def _better_leader(self, row: PartitionRow) -> Nodes:
-        """Return the partition's nodes with another one first, if that evens out the preferred leaders."""
+        """Return the replica list of the partition `row`, reordered if that spreads preferred leadership more evenly.
+
+        The broker that is preferred leader of the fewest partitions moves to the front, if it has at least two fewer than the
+        first.
+        """
         best = min(row.replicas, key=self._leads.__getitem__)
         if self._leads[row.replicas[0]] - self._leads[best] < 2:
             return row.replicas
@@ -166,7 +176,11 @@ class Rebalancer:
         self._due_ms = 0
 
     def steps(self, cluster_ms: int) -> tuple[Sequence[Command], int | None]:
-        """Return the moves to propose, and when to be called again even if no metadata changes, on the clock of `cluster_ms`."""
+        """Return the log commands for the next partition reassignments, and the time at which to call this again.
+
+        That time is on the cluster's replicated clock, like the current time `cluster_ms`. It is None if no call is needed until
+        the metadata changes.
+        """
         layout = self._layout()
         if layout is None:
             return [], None

@@ -34,14 +34,14 @@ class Setting(Record, frozen=True):
 
 
 class BrokerSettings(Record, frozen=True):
-    """The dynamic settings of one broker, or of all brokers if `node` is 0."""
+    """The stored record of the dynamic settings of one broker, or of all brokers if `node` is 0."""
 
     node: int
     settings: tuple[Setting, ...]
 
 
 class Topic(Record, frozen=True):
-    """A topic, with its partition count and the settings that override the defaults."""
+    """The stored record of a topic: its id, name, partition count, and the settings that override the defaults."""
 
     id: TopicId
     name: str
@@ -50,10 +50,11 @@ class Topic(Record, frozen=True):
 
 
 class Replica(Record, frozen=True):
-    """A member of an ISR. It has all acknowledged records as long as its node uses the data directory with the id `directory`.
+    """An entry in a partition's stored ISR, which identifies a broker together with its copy of the data.
 
-    In a topic that acknowledges writes from memory, a restart loses records too, so the broker must also still be in
-    `broker_epoch`. For other topics `broker_epoch` is 0.
+    The broker has all acknowledged records as long as it uses the data directory with the id `directory`. In a topic that
+    acknowledges writes from memory, a restart loses records too, so the broker must also still be in `broker_epoch`. For other
+    topics `broker_epoch` is 0.
     """
 
     node: int
@@ -62,7 +63,7 @@ class Replica(Record, frozen=True):
 
 
 class ReportedLogEnd(Record, frozen=True):
-    """Where a replica's log ends after a restart has lost its unsynced records. The replica with the longest log is then elected.
+    """A stored report of where a replica's log ends after a restart has lost its unsynced records, used to elect the longest.
 
     `last_epoch` is the leader epoch of its last batch, `end` is its log end offset, and `broker_epoch` is the one in which it
     reported.
@@ -75,7 +76,7 @@ class ReportedLogEnd(Record, frozen=True):
 
 
 class Stall(Record, frozen=True):
-    """Why a partition's follower on `node` makes no progress, as the leader sees it."""
+    """A stored note for operators, in which a partition's leader says why the follower on `node` makes no progress."""
 
     node: int
     why: str
@@ -123,7 +124,10 @@ class PartitionRow(Record, frozen=True):
         return self.wanted_replicas or len(self.assigned)
 
     def with_factor(self, replication_factor: int) -> PartitionRow:
-        """Return the partition with this replication factor as its goal, if it has fewer replicas. This needs feature level 5."""
+        """Return a copy of the partition's metadata that records `replication_factor` as the number of replicas to reach.
+
+        Nothing is recorded if the partition already has that many. The cluster must be at feature level 5 or higher.
+        """
         return replace(self, wanted_replicas=replication_factor if replication_factor > len(self.assigned) else 0)
 
     @property

@@ -58,7 +58,7 @@ ABORTED_FIRST: Final = 0  # InitProducer had to abort a transaction; retry once 
 
 
 class InitProducer(Command, frozen=True, tag=40):
-    """The command for InitProducerId: fence a transactional id's previous producer, and issue the next producer id and epoch.
+    """Log command for InitProducerId: fence a transactional id's previous producer, and issue the next producer id and epoch.
 
     The result is that pair as `pack_identity` encodes it, or ABORTED_FIRST if an open transaction had to be aborted first.
     `spare_producer_id` is an unused producer id, in case one is needed. `expected` is the client's current id and epoch, if any.
@@ -73,7 +73,7 @@ class InitProducer(Command, frozen=True, tag=40):
 
 
 class AddToTxn(Command, frozen=True, tag=41):
-    """Add partitions and groups to the producer's transaction, which begins if none is open."""
+    """Log command that adds partitions and consumer groups to a producer's transaction, which begins if none is open."""
 
     name: str
     identity: ProducerIdentity
@@ -83,7 +83,7 @@ class AddToTxn(Command, frozen=True, tag=41):
 
 
 class TxnOffsetCommit(Command, frozen=True, tag=42):
-    """Add consumer offsets that take effect if the transaction commits.
+    """Log command that adds consumer offsets to a producer's transaction. They take effect if the transaction commits.
 
     With `adds_group`, also add their group to the transaction.
     """
@@ -95,10 +95,11 @@ class TxnOffsetCommit(Command, frozen=True, tag=42):
 
 
 class EndTxn(Command, frozen=True, tag=43):
-    """Commit or abort a transaction at its producer's request.
+    """Log command that commits or aborts a Kafka transaction at its producer's request.
 
     For a client that gets a new epoch with each transaction (KIP-890), `spare_producer_id` is an unused producer id in case the
-    epochs run out, and the result is the next producer id and epoch (see `pack_identity`). For other clients it is -1.
+    epochs run out, and the result is the next producer id and epoch (see `pack_identity`). For other clients `spare_producer_id`
+    is -1.
     """
 
     name: str
@@ -109,25 +110,26 @@ class EndTxn(Command, frozen=True, tag=43):
 
 
 class AbortTimedOut(Command, frozen=True, tag=44):
-    """Abort the listed transactions, which have exceeded their timeout.
+    """Log command that aborts Kafka transactions that have exceeded their timeout.
 
-    Each is a transactional id and its transaction's number.
+    Each is given as a transactional id and the serial number of its transaction.
     """
 
     transactions: tuple[tuple[str, int], ...]
 
 
 class MarkersWritten(Command, frozen=True, tag=45):
-    """Record that commit or abort markers are replicated, which completes a transaction once all its partitions have theirs.
+    """Log command that records that partitions have replicated a transaction's commit or abort marker.
 
-    Each marker is given as (topic id, partition, producer id, transaction number).
+    A transaction is complete once all its partitions have. Each marker is given as (topic id, partition, producer id, transaction
+    number).
     """
 
     partitions: tuple[tuple[TopicId, int, int, int], ...]
 
 
 class ExpireTransactionalIds(Command, frozen=True, tag=46):
-    """Delete expired transactional ids, given as (name, time of last change). An id that has been used since then stays."""
+    """Log command that deletes expired transactional ids, given as (name, time of last change). One used since then stays."""
 
     names: tuple[tuple[str, int], ...]
 
@@ -229,7 +231,11 @@ class Transactions:
         return pack_identity(row.identity)
 
     def _holds_lock(self, command: InitProducer) -> bool:
-        """Return whether a producer's transactional id is tied to no lock, or that lock is held with the producer's token."""
+        """Return whether the producer in `command` holds the ZooKeeper-style lock that its transactional id needs.
+
+        An id of the form "lock:PATH" needs that lock to be held with the command's fencing token. For other ids the result is
+        True.
+        """
         bound = self.bound.get(command.token)
         return not command.name.startswith(LOCK_PREFIX) or (bound is not None and LOCK_PREFIX + bound.path == command.name)
 

@@ -28,7 +28,7 @@ MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, transac
 
 
 class MarkerContext(Protocol):
-    """What the writer of transaction markers needs from its broker."""
+    """The interface that the writer of transaction markers needs from its broker."""
 
     @property
     def partitions(self) -> Mapping[PartitionKey, LocalReplica]:

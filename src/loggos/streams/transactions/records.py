@@ -75,7 +75,7 @@ class TransactionRow(Record, frozen=True):
 
 
 class TransactionPartition(Record, frozen=True):
-    """A partition in a producer's transaction.
+    """The stored record that a partition is part of a producer's transaction.
 
     This record is deleted once the partition has replicated the transaction's marker.
     """
@@ -92,7 +92,7 @@ class TransactionPartition(Record, frozen=True):
 
 
 class PendingOffset(Record, frozen=True):
-    """A consumer offset that takes effect if its transaction commits."""
+    """The stored record of a consumer offset that was sent in a transaction, and takes effect if that transaction commits."""
 
     producer: int
     group: str
@@ -109,7 +109,7 @@ class PendingOffset(Record, frozen=True):
 
 
 class BoundLock(Record, frozen=True):
-    """A ZooKeeper-style lock that is held and tied to a transactional id. Losing the lock fences that id's producer."""
+    """The stored record of a held ZooKeeper-style lock that a transactional id is tied to. Losing it fences the producer."""
 
     token: int
     path: str

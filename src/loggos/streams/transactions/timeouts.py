@@ -15,7 +15,7 @@ def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], clus
     """Return the metadata commands that abort timed-out Kafka transactions and delete expired transactional ids.
 
     Only the transactional ids in `changed[0]` are examined. `cluster_ms` is the current time on the cluster's replicated clock.
-    The second result is the time at which the next of those ids is due, or None.
+    The second result is the time at which the next of those ids times out or expires, or None.
     """
     rows = [row for row in map(transactions.ids.get, changed[0]) if row is not None and not row.state.is_decided]
     due = [row for row in rows if _deadline_ms(row) <= cluster_ms]

@@ -41,7 +41,7 @@ def is_transactional(records: memoryview) -> bool:
 
 
 class TransactionVerifier:
-    """Holds transactional batches back until their partition is known to be in the transaction.
+    """The broker component that delays a transactional batch until its partition is known to be in the producer's transaction.
 
     `barrier()` waits until this broker's metadata is up to date. `join(name, identity, partition)` adds the partition to the
     transaction.

@@ -24,7 +24,7 @@ from loggos.streams.topics.records import PartitionKey
 
 
 class BumpGroupEpoch(Command, frozen=True, tag=30):
-    """Start the next group epoch of a KIP-848 group. The command is rejected unless the current epoch is `previous`.
+    """Log command that starts the next epoch of a KIP-848 consumer group. It is rejected unless the current one is `previous`.
 
     `members` are those that joined or changed their subscription, and `gone` those that left. `targets` has the target assignment
     of every member.
@@ -40,9 +40,9 @@ class BumpGroupEpoch(Command, frozen=True, tag=30):
 
 
 class ReconcileMember(Command, frozen=True, tag=31):
-    """Move a member with the member epoch `epoch` one step towards its target assignment, by revoking or granting partitions.
+    """Log command that moves a KIP-848 group member towards its target assignment, by revoking or granting partitions.
 
-    `owned` are the partitions that the member reports owning, or None if they are unchanged.
+    `epoch` is its current member epoch. `owned` are the partitions that the member reports owning, or None if they are unchanged.
     """
 
     group: str
@@ -52,14 +52,17 @@ class ReconcileMember(Command, frozen=True, tag=31):
 
 
 class SuspendStaticMember(Command, frozen=True, tag=32):
-    """Record that a static member has left temporarily. It keeps its partitions until it returns or its session expires."""
+    """Log command that records that a static member has left its consumer group temporarily.
+
+    The member keeps its partitions until it returns or its session expires.
+    """
 
     group: str
     member: str
 
 
 class ResumeStaticMember(Command, frozen=True, tag=33):
-    """Give a returning static member a new member id, with its previous assignment."""
+    """Log command that gives a static member that returns to its consumer group another member id. It keeps its assignment."""
 
     group: str
     old: str

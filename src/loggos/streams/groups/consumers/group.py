@@ -63,7 +63,7 @@ class ConsumerHeartbeat(NamedTuple):
 
 
 class HeartbeatResult(NamedTuple):
-    """The result of a heartbeat. `assignment` is the member's whole assignment, or None if it is unchanged."""
+    """The response to a ConsumerGroupHeartbeat. `assignment` is the member's whole assignment, or None if it is unchanged."""
 
     error: Code
     reason: str = ""
@@ -73,10 +73,10 @@ class HeartbeatResult(NamedTuple):
 
 
 class ConsumerGroup(BaseGroup):
-    """The coordinator's state of one group that uses the consumer protocol (KIP-848).
+    """The coordinator's in-memory state and request handling for one group that uses the consumer protocol (KIP-848).
 
-    If `is_secured`, a member's pattern matches only the topics that its user may describe. The coordinator learns those rights
-    from each heartbeat, so after it has changed, a member gets no further topic before its next one.
+    If `is_secured`, a member's subscription regex matches only the topics that its user may describe. The coordinator learns
+    those rights from heartbeats, so after a change of coordinator a member gets no further topic until its next heartbeat.
     """
 
     def __init__(

@@ -10,14 +10,14 @@ OwnedKey = tuple[str, TopicId, int]  # group, topic, partition
 
 
 class TopicPartitions(Record, frozen=True):
-    """Some partitions of one topic."""
+    """A topic id with a list of its partition numbers: one topic's part of a consumer's assignment."""
 
     topic: TopicId
     partitions: tuple[int, ...]
 
 
 class ConsumerMember(Record, frozen=True):
-    """A member of a group that uses the consumer protocol.
+    """The stored record of a member of a group that uses the consumer protocol (KIP-848).
 
     - `epoch` is the group epoch at which the member last had nothing left to revoke. `was_epoch` is the previous one, which the
       member still sends if a response was lost.
@@ -48,7 +48,7 @@ class ConsumerMember(Record, frozen=True):
 
 
 class OwnedPartition(Record, frozen=True):
-    """A partition that a group member owns. No other member gets the partition while this record exists.
+    """The stored record that a consumer group member owns a partition. No other member gets the partition while it exists.
 
     `since` is the member epoch in which it was assigned. `is_leaving` means that the member was asked to revoke it.
     """
