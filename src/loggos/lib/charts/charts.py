@@ -159,9 +159,9 @@ def make_axes(x_values: Sequence[float], y_values: Sequence[float], x_ticks: Seq
 
 
 def html_figure(label: str, height: float, names: Sequence[str], parts: Sequence[str], margin: str = " axes") -> str:
-    """Wrap the SVG elements `parts` in an HTML figure, with a legend if there are series `names`.
+    """Return an HTML figure that holds the SVG elements `parts`, with a legend if there are series `names`.
 
-    `margin` is the CSS class that makes space for a y axis.
+    `label` describes the chart to screen readers. `margin` is the CSS class that makes space for a y axis, or "" for none.
     """
     keys = "".join(f'<span><i class="s{index % COLOURS} key"></i>{escape(name)}</span>' for index, name in enumerate(names))
     legend = f'<div class="legend">{keys}</div>' if names else ""
@@ -200,7 +200,10 @@ def draw_axes(x: Axis, y: Axis, format_x: Formatter, x_label: str, y_label: str)
 
 
 def stretched(parts: Sequence[str]) -> list[str]:
-    """Wrap SVG lines and areas in a nested SVG that stretches their x coordinates, 0 to `X_UNITS`, to the chart's width."""
+    """Wrap SVG lines and areas in a nested SVG that stretches them horizontally to the width of the chart.
+
+    Their x coordinates must be from 0 to the constant `X_UNITS`. Text stays outside, because it would be distorted.
+    """
     head = f'<svg width="100%" height="{HEIGHT}" viewBox="0 0 {X_UNITS:g} {HEIGHT}" preserveAspectRatio="none">'
     return [head, *parts, "</svg>"]
 
@@ -332,7 +335,10 @@ def scatter_chart(
 
 
 def stacked_bar_chart(label: str, part_names: Sequence[str], rows: Sequence[StackedBar], unit: str = "") -> str:
-    """Return a chart with one horizontal stacked bar per row. Each bar has its name, its total and its note above it."""
+    """Return an HTML figure with one horizontal stacked bar per row, captioned with the row's name, total and note.
+
+    `part_names` names the segments in the legend, and `label` describes the chart to screen readers.
+    """
     row_height = 46
     thick = 16
     longest = max((sum(row.parts) for row in rows), default=1.0) or 1.0

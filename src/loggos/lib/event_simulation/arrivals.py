@@ -32,7 +32,10 @@ def renewal(gaps: Distribution, rng: RandomSource) -> Iterator[float]:
 
 
 def batches(times: Iterable[float], size: Callable[[], int]) -> Iterator[float]:
-    """Replace each arrival with `size()` simultaneous arrivals. Raises InputError if a size is negative."""
+    """Yield each arrival time in `times` `size()` times, to simulate requests that arrive in bursts.
+
+    Raises InputError if `size()` is negative.
+    """
     for time_s in times:
         count = size()
         if count < 0:
@@ -42,7 +45,7 @@ def batches(times: Iterable[float], size: Callable[[], int]) -> Iterator[float]:
 
 
 def recorded(times_s: Sequence[float], *, speed_up: float = 1.0) -> Iterator[float]:
-    """Replay recorded arrivals, starting at 0. A `speed_up` of 2 replays them in half the time.
+    """Return an iterator over the recorded arrival times `times_s`, shifted to start at 0 and divided by `speed_up`.
 
     Raises InputError if a time is not finite or is earlier than the previous one.
     """
@@ -71,10 +74,8 @@ def thinned(rate_per_s: Callable[[float], float], rate_max_per_s: float, rng: Ra
 def piecewise(rates: Sequence[tuple[float, float]], rng: RandomSource, *, period_s: float = math.inf) -> Iterator[float]:
     """Return the arrival times of a Poisson process whose rate changes in steps, given as (start in seconds, rate per second).
 
-    The steps repeat every `period_s` seconds.
-
-    The first piece must start at 0. The process ends if the last rate is 0 and there is no period. Raises InputError if the
-    pieces are out of order or a rate is negative.
+    The first step must start at 0, and the steps repeat every `period_s` seconds. If they do not repeat and the last rate is 0,
+    the arrivals end there. Raises InputError if the steps are out of order or a rate is negative.
     """
     starts = [start_s for start_s, _ in rates]
     if not rates or starts[0] != 0.0:

@@ -83,10 +83,10 @@ class Kernel:
         self._is_stopped = True
 
     def run(self, until_s: float = math.inf, *, events_max: int = DES_EVENTS_MAX) -> int:
-        """Run the events up to and including `until_s`, or all of them, and return how many ran.
+        """Run the scheduled events up to and including the virtual time `until_s`, and return how many ran.
 
-        The clock then advances to `until_s`, unless that is infinite or the run was stopped. Raises InputError after `events_max`
-        events, which catches models that never end.
+        The clock then advances to `until_s`, unless that is infinite or an event called `stop`. Raises InputError after
+        `events_max` events, which catches simulations that never end.
         """
         heap = self._heap
         pop = heapq.heappop

@@ -52,11 +52,9 @@ class Station(ABC):
         self._since_s = kernel.now_s
 
     def arrive(self, work_s: float, token: object = None) -> bool:
-        """Submit a job that needs `work_s` seconds of service.
+        """Submit a job that needs `work_s` seconds of service to the simulated servers, and return whether they accept it.
 
-        Returns False if it is rejected because the servers are full or down.
-
-        `token` is passed to the completion callback.
+        They reject it if they are down or their queue is full. `token` is passed to the completion callback to identify the job.
         """
         assert work_s >= 0.0, f"a job of {work_s} s"
         self.arrived += 1
@@ -75,9 +73,9 @@ class Station(ABC):
         self._change_speed(speed)
 
     def fail(self) -> list[Any]:
-        """Simulate a crash: drop all jobs, and reject further ones until `repair`.
+        """Simulate a crash of the servers: drop all jobs, and reject further ones until `repair` is called.
 
-        Returns the dropped jobs' tokens in order of arrival.
+        Returns the tokens (the caller's identifiers) of the dropped jobs, in order of arrival.
         """
         self._update_integrals()
         tokens = self._clear()
@@ -93,7 +91,7 @@ class Station(ABC):
 
     @property
     def jobs_s(self) -> float:
-        """The number of jobs present, integrated over time. Divide it by the elapsed time to get the mean number."""
+        """The number of waiting and running jobs, integrated over time. Divide it by the elapsed time to get their mean."""
         return self._jobs_s + self.in_system * (self._kernel.now_s - self._since_s)
 
     @property
@@ -105,9 +103,9 @@ class Station(ABC):
         return self._busy_s + min(self.in_system, self.servers) * (self._kernel.now_s - self._since_s)
 
     def _update_integrals(self) -> None:
-        """Add the time since the last update to the totals of job-seconds and busy server-seconds.
+        """Add the time since the last call to the job-seconds and busy server-seconds, which give queue length and utilisation.
 
-        Call it before the job count changes.
+        Call it before the number of jobs changes, because it assumes that number for the whole interval.
         """
         now_s = self._kernel.now_s
         present = self.in_system
@@ -209,9 +207,9 @@ class ProcessorSharingStation(Station):
         self._schedule_completion()
 
     def _advance(self, jobs: int) -> None:
-        """Update the running total of the seconds of work that each job has received from the simulated servers.
+        """Bring the count of service seconds that each running job has received up to the simulation's current time.
 
-        `jobs` is the number of jobs that have shared the servers equally since the last update.
+        All jobs share the servers equally, so one count serves for all of them. `jobs` is their number since the last call.
         """
         now_s = self._kernel.now_s
         if jobs:

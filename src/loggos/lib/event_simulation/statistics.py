@@ -24,7 +24,7 @@ MSER_GROUP = 5
 
 
 class Estimate(NamedTuple):
-    """A value with its confidence interval."""
+    """A statistic of a simulation's output, such as a mean response time, with its confidence interval from `low` to `high`."""
 
     value: float
     low: float

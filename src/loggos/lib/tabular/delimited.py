@@ -44,8 +44,8 @@ _LIMIT_LOCK: Final = threading.RLock()
 class Dialect(NamedTuple):
     """The delimiter and quoting rules of a CSV file.
 
-    `quoted` is None as long as the lines read so far do not show whether the file uses quoting. `padded` means that spaces after
-    a delimiter are ignored. With `strict`, bad quoting raises an error.
+    `quoted` says whether cells may be in quotation marks, or is None until that has been detected. `padded` means that spaces
+    after a delimiter are ignored. With `strict`, bad quoting raises an error.
     """
 
     delimiter: str
@@ -56,7 +56,7 @@ class Dialect(NamedTuple):
 
 
 class Row(NamedTuple):
-    """A row of cells. `line` is the number of the line on which the row ends, from 1."""
+    """One parsed row of a CSV file: its cells, and the number (from 1) of the line on which it ends."""
 
     line: int
     cells: list[str]
@@ -256,9 +256,10 @@ def is_column_of_decimal_commas(lines: Sequence[str]) -> bool:
 
 
 def _is_text_table(title: str, header: Sequence[str], body: Sequence[Row], delimiter: str) -> bool:
-    """Return whether a file without numbers is a table below a one-line title, and not one column of values like "red;green".
+    """Return whether a CSV file without numbers is a table below a one-line title, rather than a single column.
 
-    Both begin with a line that lacks the delimiter, so the decision rests on whether `header` looks like column names for `body`.
+    A single column with values such as "red;green" also has a first line without the delimiter. So the decision rests on whether
+    the cells of `header` look like column names for the rows `body`.
     """
     names = [name.strip() for name in header if name.strip()]
     are_names = all(len(name) <= _NAME_CHARS_MAX and _NAME.fullmatch(name) for name in names)
@@ -285,7 +286,7 @@ def _text_style(cell: str) -> tuple[bool, bool]:
 
 
 def _rank_delimiter(rows: Sequence[Row], delimiter: str, may_be_one_column: bool) -> tuple[bool, int, float, int] | None:
-    """Return a sort key for a candidate delimiter from the `rows` that it produces, or None if they do not form a table.
+    """Return a sort key that rates a candidate CSV delimiter by the `rows` that it produces, or None if they form no table.
 
     The highest key goes to a table of consistent width that needs the fewest leading lines to be discarded as titles.
     """

@@ -136,7 +136,10 @@ def detect_number_format(columns: Iterable[Sequence[str]]) -> NumberFormat:
 
 
 class NumericColumn(NamedTuple):
-    """A parsed column. `values` has NaN for missing and invalid cells, and `bad` lists the indexes of the invalid ones."""
+    """The result of parsing a column of text cells as numbers.
+
+    `values` has NaN for missing and invalid cells, and `bad` lists the indexes of the invalid ones.
+    """
 
     values: array[float]
     bad: list[int]

@@ -73,7 +73,10 @@ class RecordReader:
         self._empty_rows = 0
 
     def blocks(self) -> Iterator[list[CsvRecord]]:
-        """Yield the records in lists of bounded size. Raises InputError if the header or the quoting is invalid."""
+        """Yield the CSV file's rows in batches, each row as a dict from column name to text.
+
+        A row that does not fit the header becomes a `BadRecord`. Raises InputError if the header or the quoting is invalid.
+        """
         group = _read_line_group(self._lines)
         reader, header_line = self._create_reader(group)
         while group:
@@ -91,7 +94,7 @@ class RecordReader:
     def _create_reader(self, group: list[str]) -> tuple[CsvReader, int]:
         """Detect the CSV dialect from the file's first lines (`group`), and return a reader for it and the header's line number.
 
-        Rows that end before that line are titles, to be skipped. The number is 0 if nothing is to be skipped.
+        The caller skips the rows above that line, which are titles. The number is 0 if there is nothing to skip.
         """
         options = self._options
         if self._is_exact:
@@ -128,7 +131,10 @@ class RecordReader:
         return CsvReader(dialect._replace(strict=True), self._source), header_line
 
     def _take_header(self, rows: list[Row], group: Sequence[str]) -> list[Row]:
-        """Take the column names from the first of `rows`, or number the columns if there is no header. Returns the data rows."""
+        """Store the column names from the first of a CSV file's `rows`, and return the remaining rows, which hold the data.
+
+        If the file has no header, the columns are named "column 1" and so on, and all rows are returned.
+        """
         if not rows:
             return rows
         if not self._options.header:
@@ -212,7 +218,10 @@ def _format_option(delimiter: str) -> str:
 
 
 def _describe_tsv_anomaly(names: Sequence[str]) -> str:
-    """Return a phrase for a warning if these header cells suggest that a file is not plain tab-separated values, else ""."""
+    """Return a phrase for a warning if a header's cells suggest that its file is not plain TSV, and otherwise "".
+
+    The signs are a delimiter other than a tab, a title in place of column names, or names in quotation marks.
+    """
     if len(names) == 1 and any(mark in names[0] for mark in delimited.DELIMITERS):
         return f"{names[0][:80]!r} contains no tab"
     if len(names) > 1 and not any(names[1:]):

@@ -63,9 +63,9 @@ class RowBlock(NamedTuple):
 
 
 class PlainRows(NamedTuple):
-    """A batch of consecutive CSV rows as unparsed text, which is simple enough to split at every delimiter.
+    """A batch of consecutive CSV rows, kept as unparsed text so that a faster parser can split it at every delimiter.
 
-    All rows have the same number of cells, no quotes, and a non-empty first cell.
+    That is safe because all rows have the same number of cells, and none has quotes, is empty or is a comment.
     """
 
     lines: Sequence[int]
@@ -79,12 +79,10 @@ class PlainRows(NamedTuple):
 
 
 class Sheet:
-    """Reads a CSV table, detecting its delimiter, header and number format from its first 8 MiB.
+    """A reader for a CSV table, which detects its delimiter, header and number format from the file's first 8 MiB.
 
-    Raises InputError if it has no rows.
-
-    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows in that first part, which
-    may be none. `marks` is the number format, and `assumptions` describes what was guessed.
+    `names` holds the column names, such as "column 3" for an unnamed one. `first` holds the data rows of those 8 MiB, `marks` is
+    the number format, and `assumptions` describes what was guessed. Raises InputError if the file has no rows.
     """
 
     def __init__(self, lines: Iterator[str], source: str, known: CsvHints | None = None) -> None:
@@ -131,16 +129,19 @@ class Sheet:
     # --- rows -------------------------------------------------------------------------------------------------------------------
 
     def blocks(self) -> Iterator[RowBlock]:
-        """Yield all rows below the header, in batches. Cells are not stripped of spaces. The rows can be iterated only once."""
+        """Yield the CSV rows below the header in batches, split into cells that are not stripped of spaces.
+
+        The file is read as a stream, so this can be called only once.
+        """
         for part in self.parts():
             if isinstance(part, PlainRows):
                 part = RowBlock(list(part.lines), [list(row) for row in zip(*part.columns(self.delimiter), strict=True)])
             yield part
 
     def parts(self) -> Iterator[RowBlock | PlainRows]:
-        """Yield all rows below the header in batches like `blocks`, but leave those without quotes or comments unparsed.
+        """Yield the CSV rows below the header in batches: as unparsed text if they have no quotes or comments, else as cells.
 
-        The caller can then give them to a faster parser.
+        The caller can give the unparsed batches to a faster parser.
         """
         lines, rows = self.first
         for at in range(0, len(rows), BLOCK_ROWS):
@@ -238,9 +239,9 @@ class Sheet:
         return all(row.filled < most for row in sample[:index]) or sample[index].line > sample[index - 1].line + 1
 
     def _take_units(self) -> dict[int, str]:
-        """Find the columns whose cells all carry the same unit, as in "12 ms", and append it to their names.
+        """Find the columns whose cells all carry the same unit, as in "12 ms", and return those units by column index.
 
-        Returns the units by index.
+        Each unit is also appended to its column's name, as in "latency (ms)".
         """
         units = {}
         rows = [row for row in self.first.rows[:_SAMPLE_ROWS] if len(row) == len(self.names)]
@@ -334,9 +335,10 @@ def _with_unit(name: str, unit: str) -> str:
 
 
 def _uncomment_header(lines: list[str], delimiter: str) -> str:
-    """Find a header that is written as a comment ("# time;cpu"), and remove its "#" in `lines`.
+    """Find a CSV header that is written as a comment ("# time;cpu"), and remove its "#" in `lines`.
 
-    Such a comment has as many names as the next row has cells. Returns the original line, or "" if there is none.
+    A comment counts as the header if it has as many names as the next row has cells. Returns that line as it was, or "" if there
+    is none.
     """
     for index, line in enumerate(lines[:_SAMPLE_ROWS]):
         if line.startswith("#") and _are_names(line, delimiter):

@@ -94,7 +94,7 @@ class TextLines(Iterator[str]):
 
 
 def _end_of(block: bytes, newline: bytes) -> int:
-    """Return the offset after the last complete line of the block."""
+    """Return the offset just after the last `newline` in a block of encoded text, or 0 if it holds no complete line."""
     at = block.rfind(newline)
     while at >= 0 and at % len(newline):  # The match spans two UTF-16 characters.
         at = block.rfind(newline, 0, at + len(newline) - 1)

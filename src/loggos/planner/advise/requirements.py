@@ -72,7 +72,7 @@ class Needs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def write_mb_per_s(self) -> float:
-        """The peak write throughput in MB/s."""
+        """The application's peak write throughput in MB/s: its writes per second times the size of each."""
         return self.writes_per_s * self.item_kb / 1000
 
     def uses_any(self, *uses: Use) -> bool:

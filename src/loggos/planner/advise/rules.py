@@ -86,7 +86,10 @@ def describe_pacelc(context: RuleContext) -> str:
 
 
 def tree_gb(context: RuleContext) -> float:
-    """Return the GB of application data to be stored in znodes: all of it, or 0 if it also uses streams, files or jobs."""
+    """Return how many GB the application would store in the ZooKeeper-style coordination service.
+
+    That is all its data, or 0 if it also uses streams, files or batch jobs, which are then assumed to hold the data.
+    """
     return 0.0 if context.needs.uses_any("events", "files", "batch") else context.needs.data_gb
 
 

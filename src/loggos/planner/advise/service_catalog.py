@@ -11,10 +11,10 @@ ServiceState = Literal["works today", "a library today", "planned"]
 
 
 class CatalogEntry(NamedTuple):
-    """One service of Loggos as the advisor describes it: its name, what it does, and whether it is built yet.
+    """The description of one Loggos service for the architecture advice: its name, what it does, and whether it is built yet.
 
-    `instead` names the established system to use if the service is missing or too small. `beyond` names an alternative for
-    requirements that no system of this kind meets.
+    `instead` names the established system to use if the service is not built or cannot handle the application's load. `beyond`
+    names an alternative for requirements that even that kind of system cannot meet.
     """
 
     name: str

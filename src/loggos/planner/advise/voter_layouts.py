@@ -135,7 +135,10 @@ def largest_loss_survived(needs: Needs, voters: Sequence[int]) -> str:
 
 
 def majority_availability(needs: Needs, voters: Sequence[int]) -> float:
-    """Return the fraction of time during which a majority of the voters is up."""
+    """Return the fraction of time during which a majority of a cluster's voting members is up.
+
+    `voters` holds their number in each region, and `needs` gives the availability of a node, a zone and a region.
+    """
     regions = []
     for count in voters:
         zones = [
@@ -163,7 +166,10 @@ def explain_infeasible(needs: Needs) -> str:
 
 
 def select_alternatives(needs: Needs, ranked: Sequence[VoterLayout]) -> list[VoterLayout]:
-    """Pick the voter placements to show to the user: the first of `ranked`, then a few that are faster or more fault-tolerant."""
+    """Return the placements of a cluster's voting members to show to the user: the best of `ranked`, and a few alternatives.
+
+    The alternatives are the fastest ones that survive the loss of a zone, a region or a node, and the most fault-tolerant one.
+    """
     if not ranked:
         return []
     by_latency = sorted(ranked, key=latency_key)

@@ -69,15 +69,19 @@ class Fit:
 
     @property
     def valid_range(self) -> tuple[float, float]:
-        """The lowest and highest load that `predict` accepts without `force`.
+        """The lowest and highest load for which the fitted curve may be used to predict, unless the caller forces it.
 
-        The range ends at twice the largest measured load, or where the model saturates if that is earlier.
+        The range runs from 0 to twice the largest measured load, or to the load that saturates the modelled system if that is
+        lower.
         """
         end = self.model.saturation_load(self.regression.parameters)
         return (0.0, min(RANGE_FACTOR * float(self.points.load.max()), end))
 
     def status(self, load: float) -> Status:
-        """Return whether this load is within the measured range, an allowed extrapolation, or out of range."""
+        """Return "measured" if this load is between the lowest and highest measured one, else "extrapolated" or "out of range".
+
+        It is out of range if it is negative, above twice the highest measured load, or beyond the modelled system's saturation.
+        """
         if float(self.points.load.min()) <= load <= float(self.points.load.max()):
             return "measured"
         return "extrapolated" if self.valid_range[0] <= load <= self.valid_range[1] else "out of range"
@@ -94,11 +98,17 @@ class Fit:
         return self._estimate_at(load, force, noise=self.residual_standard_error)
 
     def mean(self, load: float, force: bool = False) -> Estimate:
-        """Return the confidence interval for the mean value at this load. Raises InputError like `predict`."""
+        """Return the fitted curve's value at this load, with a confidence interval for the mean of measurements there.
+
+        Raises InputError if the load saturates the modelled system, or exceeds twice the highest measured load without `force`.
+        """
         return self._estimate_at(load, force, noise=0.0)
 
     def derive(self, function: Callable[[Floats], float]) -> Estimate:
-        """Evaluate a function of the fitted parameters, and return its value with a confidence interval from the delta method."""
+        """Compute a value from the fitted curve's parameters by `function`, and return it with a confidence interval.
+
+        The interval comes from the parameters' covariance, by the delta method.
+        """
         value = function(self.regression.parameters)
         half_width = self._t_multiplier() * self._standard_error(lambda parameters: np.array([function(parameters)]))
         return Estimate(value, value - half_width, value + half_width, self.level)
@@ -225,7 +235,10 @@ def usl_peak(fitted: Fit) -> tuple[Estimate, Estimate]:
 
 
 def _with_beta(beta: float) -> CurveModel:
-    """Return a curve model of the universal scalability law in which beta (coherency) is fixed, and the rest is fitted."""
+    """Return a curve model of the universal scalability law (throughput against load) with a fixed coherency cost `beta`.
+
+    Only its other two parameters are fitted.
+    """
     amdahl = curves.AMDAHL
     return replace(amdahl, name="usl", curve=lambda loads, p: usl.curve(loads, p[0], beta, p[1]))
 

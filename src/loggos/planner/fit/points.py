@@ -84,7 +84,7 @@ def points_from_series(load: Series, value: Series) -> Points:
 def rate(counter: Series) -> Series:
     """Return a counter's increase per second between consecutive samples, each dated at the later sample.
 
-    Raises InputError if the counter ever decreases.
+    Raises InputError if the counter ever decreases, because a reset hides the true increase.
     """
     steps = np.diff(counter.values)
     if steps.size == 0:

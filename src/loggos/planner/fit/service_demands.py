@@ -128,9 +128,9 @@ def _checked_column(name: str, values: Floats, size: int) -> Floats:
 
 
 def _gram_inverse(table: Floats, names: list[str]) -> Floats:
-    """Return (X'X)^-1 for the regression's design matrix X = `table`.
+    """Return (X'X)^-1 for a regression's design matrix X = `table`, which gives the covariance of the fitted coefficients.
 
-    Raises InputError that names two collinear columns, if any.
+    Raises InputError, with the `names` of the request types concerned, if a column is all 0 or two columns are collinear.
     """
     lengths = np.linalg.norm(table, axis=0)
     for name, length in zip(names, lengths[1:], strict=True):

@@ -51,11 +51,11 @@ _TEST_WINDOW_SHARE = 2 / 3  # the longest test window, as a fraction of the rest
 
 
 class Score(NamedTuple):
-    """How well one forecasting model predicted past data, over `origins` test forecasts.
+    """The backtest result of one forecasting model: how well it predicted past data in `origins` test forecasts.
 
     `mase` is the mean absolute scaled error. `coverage` holds the fractions of actual values within the 80 % and 95 % prediction
-    intervals. `wins` counts the tests in which the model beat the seasonal naive forecast. `spread` is the factor by which its
-    intervals should be widened.
+    intervals. `wins` counts the tests in which the model beat simply repeating the last day or week. `spread` is the factor by
+    which its intervals should be widened.
     """
 
     model: str
@@ -91,7 +91,7 @@ class Backtest:
 
 
 class _OriginResult(NamedTuple):
-    """The error and the interval coverage of one model in one test forecast of a backtest."""
+    """The result of one test forecast of past data: its error, and the share of actual values within its prediction intervals."""
 
     mase: float
     coverage: tuple[float, ...]

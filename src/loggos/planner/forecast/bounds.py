@@ -78,7 +78,10 @@ def warn_if_fraction(series: Series, forecast_peak: float, given: float | None, 
 
 
 def clip_to_bound(paths: Floats, bound: float, finding_log: FindingLog) -> None:
-    """Cap the simulated future loads in `paths` at `bound`, in place, and warn if over 5 % of the simulations reach it."""
+    """Cap the simulated future loads in `paths` at `bound` (such as 100 for a percentage), in place.
+
+    Logs a warning if over 5 % of the simulations reach it, because the forecast then hides the demand beyond it.
+    """
     if bound == math.inf:
         return
     if float((paths.max(axis=1) >= bound).mean()) > _SATURATED_SHARE:

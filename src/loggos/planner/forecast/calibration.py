@@ -30,9 +30,9 @@ _BLOCKS = 40  # blocks that replace days if the history is under 4 days, or its 
 
 
 class MeasuredCoverage(NamedTuple):
-    """How reliable the forecast peak proved to be on real data.
+    """A benchmark result on how often the capacity that a forecast recommends was enough for real time series.
 
-    Of `cuts` test forecasts, the actual peak stayed within the `percentile` quantile of the forecast peak in the fraction `held`.
+    That capacity is the `percentile` quantile of the forecast peak load. It was enough in the fraction `held` of `cuts` tests.
     """
 
     percentile: float
@@ -61,10 +61,9 @@ def add_drift(paths: Floats, median: Floats, history: Floats, season: int, rng: 
 def raise_record_peaks(paths: Floats, history: Floats, day: int, yearly_factor: float = 1.0) -> None:
     """Raise the peaks of the higher half of the simulated future loads (rows of `paths`), in place, to follow a Pareto tail.
 
-    Real loads break their records more often than the models predict. The tail starts at the median simulated peak, and at the
-    95th percentile it exceeds the recent record in `history` by a margin. `day` is the number of time steps per day. `history`
-    has its yearly seasonality removed, so that record is multiplied by `yearly_factor`, the highest yearly factor in the forecast
-    period.
+    Real loads break their records more often than the forecasting models predict. Afterwards, the 95th percentile of the peaks is
+    somewhat above the highest recent value in `history`. That value is first multiplied by `yearly_factor`, because `history` has
+    its yearly seasonality removed. `day` is the number of time steps per day.
     """
     count, steps = paths.shape
     rows = np.arange(count)

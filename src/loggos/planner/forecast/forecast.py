@@ -107,10 +107,10 @@ class Forecast:
 
     @property
     def measured(self) -> MeasuredCoverage | None:
-        """How often the capacity that such a forecast recommends was enough, in a benchmark on real time series.
+        """The benchmark result on how often forecasts like this one recommended enough capacity for real time series.
 
-        It is None if that benchmark does not apply: for a percentile other than the 95th, a forecast beyond twice the length of
-        the history, or a history too short to backtest.
+        It is None if the benchmark did not cover this case: a peak percentile other than the 95th, a forecast beyond twice the
+        length of the history, or a history too short to backtest.
         """
         kinds = {finding.kind for finding in self.findings if finding.severity is Severity.SERIOUS}
         is_untested = bool(kinds & {FindingKind.HORIZON, FindingKind.MODEL})
@@ -225,7 +225,7 @@ def _check_arguments(horizon_s: float, lead_s: float, levels: Sequence[float], p
 def _count_steps(history: History, horizon_s: float, lead_s: float, finding_log: FindingLog, force: bool) -> tuple[int, int]:
     """Return the number of time steps to forecast, and how many of them cover `lead_s`, the delay until ordered hardware arrives.
 
-    Raises InputError if they are too many, or if they exceed twice the history and `force` is false.
+    Raises InputError if there are too many steps to simulate, or if they exceed twice the length of `history` without `force`.
     """
     lead = math.ceil(lead_s / history.step_s - 1e-9)
     total_s = lead_s + horizon_s
@@ -356,7 +356,8 @@ def _simulate_best_model(
 def _spread_factors(score: Score | None) -> tuple[float, ...]:
     """Return the factors by which to scale the width of a forecast's prediction intervals, in the order to try them.
 
-    The first is the factor that the model's backtest (`score`) suggests. If that widens the intervals, 1 follows as a fallback.
+    The first is the factor that the model's backtest (`score`) suggests. If it is above 1, then 1 follows, for the case that the
+    wider intervals give implausible loads.
     """
     if score is None:
         return (1.0,)

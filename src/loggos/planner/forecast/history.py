@@ -58,9 +58,9 @@ class History:
 
 
 def prepare_history(series: Series, finding_log: FindingLog, allow_negative: bool = False) -> History:
-    """Resample a measured time series to even intervals and fill its gaps, so that it can be forecast.
+    """Return a measured time series resampled to even intervals and with its gaps filled, so that it can be forecast.
 
-    Raises InputError if it is too short, too long, unsorted, negative or constant, or has too many gaps.
+    Raises InputError if it is too short, too long, unsorted, negative or constant, or if over a fifth of it is missing.
     """
     name = series_label(series.name, series.labels)
     is_finite = np.isfinite(series.values) & np.isfinite(series.times_s)
@@ -125,7 +125,10 @@ def _points_max(step_s: float) -> int:
 
 
 def _downsample(name: str, times: Floats, values: Floats, step_s: float, finding_log: FindingLog) -> _Grid:
-    """Shrink a series with too many points to its maximum per minute, 5 minutes, hour or day, using the finest that fits."""
+    """Return a series that has too many points to forecast, reduced to its maximum per minute, 5 minutes, hour or day.
+
+    The shortest of these intervals that leaves few enough points is used. Maxima are kept because capacity must cover peaks.
+    """
     span_s = float(times[-1] - times[0])
     wide_s = next((wide_s for wide_s in COARSER_S if wide_s > step_s and span_s / wide_s < _points_max(wide_s) - 1), None)
     if wide_s is None:
@@ -193,7 +196,10 @@ def _check_values(name: str, times: Floats, values: Floats, allow_negative: bool
 
 
 def _fill_gaps(grid: Floats, step_s: float) -> Floats:
-    """Replace each NaN in an evenly spaced series by the values one week or one day before and after, or else interpolate it."""
+    """Return a copy of an evenly spaced series with each NaN replaced by the mean of the values a week before and after.
+
+    If both are missing too, those a day before and after are used, and failing that, linear interpolation.
+    """
     filled = grid.copy()
     for span_s in (WEEK_S, DAY_S):
         period = round(span_s / step_s)

@@ -57,7 +57,7 @@ class FittedModel(Protocol):
 
 
 class TrainingData(NamedTuple):
-    """The past load to fit a forecasting model to: the values `raw` are the sum of `clean` and the outliers in `spikes`.
+    """The input for fitting a forecasting model: past load values (`raw`), split into `clean` values plus outliers (`spikes`).
 
     `periods` holds the seasonal periods in time steps. `day` is the number of steps per day, or 1 if that is not a whole number.
     """
@@ -102,16 +102,19 @@ class BootstrapBlocks(NamedTuple):
     steps: int
 
     def take(self, values: Floats) -> Floats:
-        """Concatenate the drawn blocks of `values`, and return an array with a row per simulation and a column per time step."""
+        """Build simulated series by concatenating the randomly drawn runs of consecutive `values` (a block bootstrap).
+
+        The result has a row per simulation and a column per time step.
+        """
         drawn_blocks = np.lib.stride_tricks.sliding_window_view(values, self.width)[self.starts]
         return drawn_blocks.reshape(len(drawn_blocks), -1)[:, : self.steps]
 
 
 def draw_blocks(size: int, width: int, steps: int, count: int, rng: Generator, day: int = 1) -> BootstrapBlocks:
-    """Draw a block bootstrap: blocks of about `width` out of `size` past values, for `count` simulations of `steps` values.
+    """Choose random runs of about `width` consecutive values out of `size` past ones, to be joined into simulated futures.
 
-    Blocks preserve autocorrelation. If there are at least two days of `day` values each, blocks are whole days and every value
-    keeps its time of day.
+    Returns the runs' start indices for `count` simulations of `steps` values each. This is a block bootstrap, which preserves
+    autocorrelation. Given at least two days of `day` values, the runs are whole days, so that each value keeps its time of day.
     """
     day = day if size >= 2 * day else 1
     days_per_block = min(math.ceil(width / day), size // day)
@@ -156,10 +159,7 @@ class SeasonalNaive:
 
 
 def fit_seasonal_naive(training: TrainingData) -> FittedModel:
-    """Fit the seasonal naive forecast, which repeats the last cycle (such as a day or a week) of the training data.
-
-    It always returns a model, whereas the models with a trend return None if there is too little data.
-    """
+    """Return the seasonal naive forecasting model, which repeats the last cycle (such as a day or a week) of the past load."""
     season = training.season
     clean = training.clean
     differences = clean[season:] - clean[:-season]
@@ -190,9 +190,9 @@ class WholeDays:
 
 
 def fit_whole_days(training: TrainingData) -> FittedModel:
-    """Fit the fallback forecasting model, which draws whole days or weeks from the training data at random.
+    """Return a forecasting model that simulates the future by drawing whole days or weeks from the training data at random.
 
-    It always returns a model, whereas the models with a trend return None if there is too little data.
+    It is the fallback for a load that no other model predicts plausibly.
     """
     raw = training.raw
     period = max(training.season, training.day)
@@ -383,10 +383,10 @@ def _block_medians(deseasonalised: Floats, block: int) -> Floats:
 
 
 def _block_steps(periods: tuple[int, ...], size: int) -> int:
-    """Return how many of the `size` past values to combine into each median before a trend is fitted to those medians.
+    """Return how many consecutive values, out of `size`, to reduce to one median before a trend is fitted to those medians.
 
-    That is the shortest seasonal period if the data span 12 of them, and otherwise 1, multiplied as needed to limit the number of
-    medians.
+    That is one cycle of the shortest seasonal period, which cancels the seasonality, or 1 if the data span fewer than 12 cycles.
+    For long data it is a multiple of that, which keeps the fit fast.
     """
     unit = periods[0] if periods and size >= 12 * periods[0] else 1
     return unit * max(1, math.ceil(size / (unit * _BLOCKS_MAX)))

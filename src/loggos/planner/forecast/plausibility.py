@@ -65,6 +65,6 @@ def _projected_growth(history: Floats, steps: int) -> float:
 
 
 def _peak_range(history: Floats, width: int) -> tuple[float, float]:
-    """Return the highest and the lowest peak among the stretches of `width` consecutive values of the measured load."""
+    """Return the highest and the lowest peak among all windows of `width` consecutive values of the measured load `history`."""
     stretches = np.lib.stride_tricks.sliding_window_view(history, width)[:: max(1, width // 24)]
     return float(history.max()), float(stretches.max(axis=1).min())

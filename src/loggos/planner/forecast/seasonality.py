@@ -93,9 +93,10 @@ def _control_strength(detrended: Floats, period: int) -> float:
 
 
 def _is_obvious_season(values: Floats, period: int, parts: int) -> bool:
-    """Return whether a cycle of `period` values is so strong and significant that two repetitions are enough evidence for it.
+    """Return whether a cycle of `period` values is so clear that it can be accepted although `values` repeat it only twice.
 
-    The significance test divides the cycle into `parts` segments.
+    It must explain a large share of the detrended variance, clearly more than similar periods do, and pass an F test that divides
+    the cycle into `parts` segments.
     """
     detrended = _clipped(values - moving_average(values, period))
     strength = _strength(detrended, period)
@@ -246,9 +247,9 @@ def find_level_shifts(values: Floats, periods: Sequence[int]) -> tuple[LevelShif
 
 
 def _clearest_step(level: Floats) -> tuple[int, float, float] | None:
-    """Find the abrupt jump in the values `level` that most improves a quadratic fit of them.
+    """Find the abrupt, lasting jump in the time series `level` that a smooth (quadratic) trend explains least.
 
-    Returns its index, its size and the level before it, or None if no jump is significant.
+    Returns its index, its size and the typical value just before it, or None if no jump stands out from the noise.
     """
     count = len(level)
     t = np.linspace(-1.0, 1.0, count)

@@ -81,9 +81,10 @@ def yearly_factors(history: History, steps: int, finding_log: FindingLog, is_req
 
 
 def _decompose(history: History, steps: int) -> tuple[YearlyFactors | None, float]:
-    """Return the load's yearly seasonal factors, and the share of each year's detrended variance that the other years predict.
+    """Return the factors by which the time of year scales the load, for `history` and `steps` future steps, and their fit.
 
-    The factors are None if the load is negative, or 0 for a whole year.
+    The fit is the share of each year's variance around the trend that the other years predict. The factors are ratios to that
+    trend, so they are None if the load is negative, or 0 for a whole year.
     """
     size = len(history.values)
     period = YEAR_S / history.step_s
@@ -119,9 +120,10 @@ def _trend(values: Floats, period: int) -> Floats | None:
 
 
 def _median_of_other_years(ratios: Floats, positions: np.ndarray, period: float) -> Floats:
-    """Return, for each index in `positions`, the median of `ratios` on the same date in up to five other years.
+    """Return, for each time index in `positions`, the median of `ratios` on the same date in up to five other years.
 
-    `period` is the number of values per year.
+    `ratios` holds the load divided by its trend, so the result estimates the yearly seasonality. `period` is the number of values
+    per year.
     """
     years_spanned = math.ceil((int(positions[-1]) + 1) / period)
     offsets = sorted((years for years in range(-years_spanned, years_spanned + 1) if years), key=abs)

@@ -40,7 +40,7 @@ class FailureDomain:
 def up_distribution(members: Sequence[FailureDomain | float]) -> Floats:
     """Return the probabilities that exactly 0, 1, ... n nodes are up.
 
-    Each member is a node's availability or a failure domain.
+    Each of `members` is one node's availability, or a group of nodes that can also fail together, such as a zone.
     """
     probabilities = _up_distribution(tuple(members))
     assert abs(float(probabilities.sum()) - 1) < 1e-9, probabilities
@@ -48,12 +48,18 @@ def up_distribution(members: Sequence[FailureDomain | float]) -> Floats:
 
 
 def k_of_n(needed: int, members: Sequence[FailureDomain | float]) -> float:
-    """Return the fraction of time during which at least `needed` nodes are up."""
+    """Return the fraction of time during which at least `needed` nodes are up.
+
+    Each of `members` is one node's availability, or a group of nodes that can also fail together, such as a zone.
+    """
     return 1 - unavailability(needed, members)
 
 
 def unavailability(needed: int, members: Sequence[FailureDomain | float]) -> float:
-    """Return the fraction of time during which fewer than `needed` nodes are up. This is more precise than 1 - `k_of_n`."""
+    """Return the fraction of time during which fewer than `needed` nodes are up, without losing precision if it is tiny.
+
+    Each of `members` is one node's availability, or a group of nodes that can also fail together, such as a zone.
+    """
     probabilities = up_distribution(members)
     nodes = probabilities.size - 1
     if checks.count("needed", needed, 0) > nodes:
@@ -94,7 +100,10 @@ def steady_state(mttf_s: float, mttr_s: float) -> float:
 
 
 class Outages(NamedTuple):
-    """The frequency and duration of outages. `mean_up_s` is infinite for a system that never fails."""
+    """A system's computed availability, outages per year, and mean seconds up and down.
+
+    `mean_up_s` is infinite for a system that never fails.
+    """
 
     availability: float
     mean_up_s: float

@@ -83,13 +83,11 @@ def schweitzer(
     think_s: Sequence[float] | None = None,
     servers: Sequence[int] | None = None,
 ) -> NetworkSolution:
-    """Approximate the steady state of a queueing network with a fixed number of users per class, quickly for any such number.
+    """Approximate the throughputs, response times and queue lengths of a queueing network with a fixed number of users per class.
 
-    Throughputs are within 8 % of the exact ones, and half of them within 2 %, for one class or for at least 8 customers per
-    class. With a few customers in several classes the error can reach 25 %, but then `closed_classes` is cheap.
-
-    By the Bard-Schweitzer approximation, an arrival of class r sees all N_s customers of each other class s, and the fraction
-    (N_r - 1)/N_r of its own class. Populations may be fractional. Source: Lazowska, section 7.4.2.
+    It is fast for any `populations`, which may be fractional. Throughputs are within 8 % of the exact ones, and half of them
+    within 2 %, for one class or at least 8 users per class. With a few users in several classes the error can reach 25 %, but
+    then the exact `closed_classes` is cheap. This is the Bard-Schweitzer approximation. Source: Lazowska, section 7.4.2.
     """
     demands, customers, think_times, counts = network.closed_arguments(demands_s, populations, think_s, servers, whole=False)
     queueing, delaying = _seidmann(demands, counts)
@@ -160,9 +158,10 @@ def mixed(
 def _solve_each_population(
     demands_s: Sequence[float] | Floats, population: int, think_s: float, servers: Sequence[int] | None
 ) -> Iterator[NetworkSolution]:
-    """Yield the steady state of a closed queueing network for 1, 2, ...
+    """Yield a queueing network's throughput, response time and queue lengths for each number of users from 1 to `population`.
 
-    `population` identical users. Source: Lazowska, section 6.4.2.
+    `demands_s` holds the service time that a request needs at each queue, and `think_s` is a user's pause between requests.
+    Source: Lazowska, section 6.4.2.
     """
     demands = checks.vector("demands_s", demands_s)
     counts = network.server_counts(demands.size, servers)

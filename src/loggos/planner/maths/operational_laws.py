@@ -77,7 +77,7 @@ def headroom(nodes: int, lost: int, utilisation_max: float) -> float:
 
 
 class Bottleneck(NamedTuple):
-    """The resource of a queueing network that saturates first: its index `station`, and the highest throughput that it allows.
+    """The result of a bottleneck analysis: the index (`station`) of the resource that saturates first, and its throughput limit.
 
     `population` is the number of users above which requests must queue there.
     """
@@ -172,9 +172,10 @@ def balanced_open(demands_s: Sequence[float] | Floats, arrival_per_s: float) -> 
 
 
 def _closed_bounds(users: int, think_s: float, low: float, high: float, largest: float) -> Bounds:
-    """Add throughput bounds to the response time bounds `low` and `high`, by throughput = users / (response time + think time).
+    """Return bounds on throughput and response time, given that the response time is between `low` and `high` seconds.
 
-    `largest` is the busiest resource's service time per server, whose inverse also limits the throughput.
+    The throughput is users / (response time + `think_s`, the pause between requests). It is also at most 1 / `largest`, which is
+    the busiest resource's service time per server.
     """
     assert 0 <= low <= high * (1 + 1e-12), (low, high)
     fastest = users / (low + think_s) if low + think_s > 0 else math.inf

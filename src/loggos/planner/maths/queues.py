@@ -224,15 +224,18 @@ def sqrt_staffing(offered_load: float, quality: float) -> int:
 
 
 def halfin_whitt(quality: float) -> float:
-    """Return the probability that a request waits in a large queue with `quality` × sqrt(load) spare servers (Halfin-Whitt)."""
+    """Return the probability that a request must wait in a queue with many servers (the Halfin-Whitt approximation).
+
+    If R servers are busy on average, the queue is assumed to have R + `quality` × sqrt(R) servers.
+    """
     checks.positive("quality", quality)
     return 1 / (1 + quality * _NORMAL.cdf(quality) / _NORMAL.pdf(quality)) if quality < 30 else 0.0
 
 
 def quality_for(wait_probability: float) -> float:
-    """Return the factor Q such that a large queue with Q × sqrt(load) spare servers has this probability of waiting.
+    """Return the factor Q for which a queue with R + Q × sqrt(R) servers makes a request wait with this probability.
 
-    This inverts `halfin_whitt`.
+    R is the mean number of busy servers, and is assumed to be large (the Halfin-Whitt approximation).
     """
     checks.quantile("wait_probability", wait_probability)
     low = 0.0

@@ -65,7 +65,10 @@ def limit(alpha: float, gamma: float) -> float:
 
 
 def optimal(alpha: float, beta: float, gamma: float) -> OperatingPoint:
-    """Return the load 1 / alpha and its throughput: the knee of the universal scalability law, where scaling levels off."""
+    """Return the load at which adding users or nodes stops paying off, by the universal scalability law, and its throughput.
+
+    That load is 1 / `alpha`, the contention. `beta` is the coherency cost, and `gamma` the throughput at a load of 1.
+    """
     checks.not_negative("alpha", alpha)
     if alpha == 0:
         return peak(alpha, beta, gamma)

@@ -101,9 +101,9 @@ def increases(series: Series) -> Cleaned:
 
 
 def counter_resets(found: Observation) -> tuple[Finding, ...]:
-    """Return a data quality note for each time that a counter among the series in `found` restarted from 0.
+    """Return a data quality note for each time that a counter among the time series in `found` restarted from 0.
 
-    A counter with a negative value gives a warning instead of raising an error.
+    A negative value, which no counter can have, gives a warning in the result.
     """
     finding_log = FindingLog()
     for series in found.series:
@@ -236,9 +236,10 @@ def _aggregate(values: Floats, starts: np.ndarray[tuple[int, ...], np.dtype[np.i
 
 
 def fill_gaps(series: Series, how: Fill, longest_s: float) -> Cleaned:
-    """Fill gaps (NaN) of at most `longest_s` in a regular series. Raises InputError for an unknown method.
+    """Return an evenly spaced series with its gaps (NaN) of at most `longest_s` seconds filled, and messages about them.
 
-    `how` is "previous", "linear" or "zero". Use "zero" for event counts that are not reported while there are no events.
+    `how` is "previous", "linear" or "zero". Use "zero" for event counts that are not reported while there are no events. Raises
+    InputError for any other method.
     """
     if how not in ("previous", "linear", "zero"):
         raise InputError(f"unknown fill method {how!r}: use previous, linear or zero")

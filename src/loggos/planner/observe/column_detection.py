@@ -139,7 +139,10 @@ class ColumnDetector:
         raise InputError(f"{where}: no column holds times; name the one that does: --csv time=NAME")
 
     def _split_date_and_clock(self, time: int, where: str) -> tuple[int, int | None]:
-        """Return the index of the date column, and that of a separate time-of-day column if there is one."""
+        """Return the indices of a table's date column and its separate time-of-day column, given the index `time` of either.
+
+        If dates and times of day are not in separate columns, the result is (`time`, None).
+        """
         clocks = [index for index in range(len(self._names)) if self._are_clocks(index)]
         if time in clocks:
             dates = (index for index in range(len(self._names)) if (cells := self._cells(index)) and _are_dates(cells))

@@ -141,7 +141,10 @@ class _CsvReader:
         return Observation(series, self.finding_log.findings())
 
     def _check_estimated_size(self, size_bytes: int, sheet: Sheet, layout: ColumnLayout) -> None:
-        """Raise InputError before a file is read if its size and its first rows show that it holds far too many values."""
+        """Raise InputError if the CSV file would far exceed the limit on the number of values, judged by its size and first rows.
+
+        This saves reading the whole file only to reject it.
+        """
         points = len(sheet.first.rows) * size_bytes / max(sheet.sampled_bytes, 1) * len(layout.values)
         if points > 1.5 * OBSERVE_POINTS_MAX:
             raise self._too_large_error(f"about {points:,.0f}")
@@ -234,9 +237,9 @@ class _CsvReader:
         )
 
     def _pad_rows(self, block: RowBlock, width: int, time: int) -> RowBlock:
-        """Pad or truncate rows that do not have `width` cells, with a warning.
+        """Return a batch of CSV rows padded or truncated to `width` cells, and log a warning for each row that needed it.
 
-        Rows too short to have the `time` column are dropped.
+        A row that ends before the timestamp column (index `time`) is dropped.
         """
         if all(len(row) == width for row in block.rows):
             return block

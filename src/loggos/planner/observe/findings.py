@@ -81,7 +81,7 @@ class Finding:
 
 
 class FindingLog:
-    """Collects data quality messages.
+    """A collector of messages for the user about data quality problems in measurements, such as gaps or invalid lines.
 
     To bound memory, it keeps only the first few of each kind and severity, and counts the rest.
     """
@@ -92,7 +92,7 @@ class FindingLog:
         self._more: dict[tuple[FindingKind, Severity], int] = {}
 
     def add(self, kind: FindingKind, severity: Severity, what: str, where: str = "", advice: str = "") -> None:
-        """Record a data quality message, or only count it if the limit for its kind and severity has been reached."""
+        """Record a data quality message. To bound memory, all but the first few of each kind and severity are only counted."""
         kept = self._kept.setdefault((kind, severity), [])
         if len(kept) < self._kept_max:
             kept.append(Finding(kind, severity, what, where, advice))
@@ -100,7 +100,7 @@ class FindingLog:
             self._more[kind, severity] = self._more.get((kind, severity), 0) + 1
 
     def extend(self, findings: Iterable[Finding]) -> None:
-        """Record the data quality messages from another log, including the counts of those that it dropped at its limit."""
+        """Add data quality messages from another log. A summary such as "and 12 more" adds to the count of omitted messages."""
         for finding in findings:
             if finding.more:
                 key = finding.kind, finding.severity
@@ -110,12 +110,15 @@ class FindingLog:
                 self.add(finding.kind, finding.severity, finding.what, finding.where, finding.advice)
 
     def count(self, kind: FindingKind) -> int:
-        """Return how many data quality messages of one kind were added, including those that were dropped at the limit."""
+        """Return how many data quality messages of one kind were added, including those that were not kept to save memory."""
         kept = sum(len(found) for (which, _), found in self._kept.items() if which is kind)
         return kept + sum(more for (which, _), more in self._more.items() if which is kind)
 
     def findings(self) -> tuple[Finding, ...]:
-        """Return the data quality messages, grouped by kind and severity. A group that hit the limit ends with "and N more"."""
+        """Return the data quality messages, grouped by kind and severity.
+
+        Only the first few of each group are kept, and a final "and N more" stands for the rest.
+        """
         found: list[Finding] = []
         for (kind, severity), kept in self._kept.items():
             found += kept
@@ -143,13 +146,16 @@ class Observation:
         return series.unit in ("", "1") and looks_like_counter(series)
 
     def select(self, name: str, **labels: str) -> tuple[Series, ...]:
-        """Return the series with this name that have all the given labels."""
+        """Return the time series that have this metric name and all the labels that are given as keyword arguments."""
         return tuple(
             series for series in self.series if series.name == name and all(series.labels.get(k) == v for k, v in labels.items())
         )
 
     def one(self, name: str, **labels: str) -> Series:
-        """Return the only series with this name and these labels. Raises InputError if there is none or more than one."""
+        """Return the only time series with this metric name and the labels that are given as keyword arguments.
+
+        Raises InputError if there is none or more than one.
+        """
         found = self.select(name, **labels)
         if len(found) == 1:
             return found[0]
@@ -167,7 +173,10 @@ _POINTS_MIN = 10  # fewer points are not enough to tell a counter from a gauge
 
 
 def looks_like_gauge(series: Series) -> bool:
-    """Return whether a series decreases too often, and by too little, for the decreases to be counter resets."""
+    """Return whether a series is a gauge rather than a counter, judged by its values.
+
+    It is if over a tenth of its steps are decreases, and most of those do not fall to nearly 0 as a counter reset would.
+    """
     steps = np.diff(series.values)
     falls = np.flatnonzero(steps < 0)
     if len(series.values) < _POINTS_MIN or len(falls) * 10 <= len(steps):
@@ -194,7 +203,10 @@ def series_label(name: str, labels: dict[str, str]) -> str:
 
 
 def format_time(time_s: float) -> str:
-    """Format seconds since the epoch as ISO 8601 in UTC. Values outside the plausible range are shown as seconds."""
+    """Format seconds since the epoch as ISO 8601 in UTC.
+
+    A value too small or too large to be a real date, such as a time since the start of a test, is shown as seconds.
+    """
     if not 1e8 <= abs(time_s) <= 2e11:
         return f"{time_s:g} s"
     return str(np.datetime_as_string(np.datetime64(round(time_s), "s"))) + "Z"

@@ -37,7 +37,7 @@ FORMAT_KEYS: Final = (*_TEXTS, *_LISTS, "header", "unit")
 def read_file(path: Path | str, wanted: CsvFormat | None = None) -> Observation:
     """Read a file of measurements into time series, detecting its format: CSV, an access log, Prometheus data and others.
 
-    `wanted` holds the user's CSV settings. Raises InputError if it is given and the file is not CSV.
+    `wanted` holds the user's CSV settings. Raises InputError if there are such settings and the file is not CSV.
     """
     path = Path(path)
     begin = first_lines(path, _SNIFF_LINES)

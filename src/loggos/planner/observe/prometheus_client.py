@@ -137,7 +137,10 @@ class PrometheusClient:
         return finding_log
 
     def _request(self, endpoint: str, query: dict[str, str]) -> bytes:
-        """Send a query by POST, falling back to GET, and return the response body."""
+        """Send a query to the Prometheus HTTP API, and return the response body. Raises InputError if the request fails.
+
+        It uses POST, and repeats the query with GET if the server answers 405 (Method Not Allowed).
+        """
         form = urlencode(query | {"timeout": f"{self.timeout_s:g}s"})
         status, reason, body = self._exchange("POST", endpoint, form)
         if status == 405:

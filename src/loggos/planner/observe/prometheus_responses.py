@@ -66,7 +66,10 @@ class _ResultType(msgspec.Struct):
 
 
 def read_dump(path: Path | str) -> Observation:
-    """Read a saved API response or promtool output. Raises InputError if the file is missing or in another format."""
+    """Read time series from a file with a saved response of the Prometheus HTTP API, or with the output of `promtool query`.
+
+    Raises InputError if the file is missing or in another format.
+    """
     path = Path(path)
     if is_json(first_lines(path, _SNIFF_LINES)):
         return parse_response(read_json_document(path), str(path))
@@ -74,7 +77,10 @@ def read_dump(path: Path | str) -> Observation:
 
 
 def parse_response(raw: bytes, source: str = "answer", expression: str = "") -> Observation:
-    """Parse one API response. Series without a metric name, such as sums and rates, are named `expression`."""
+    """Parse a JSON response of the Prometheus HTTP API into time series, with data quality messages about them.
+
+    Series without a metric name, such as sums and rates, are named `expression`. `source` names the input in messages.
+    """
     finding_log = FindingLog()
     builder = SeriesBuilder(source, finding_log)
     add_response(raw, source, expression, builder, finding_log)

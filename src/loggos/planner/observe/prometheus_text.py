@@ -208,7 +208,10 @@ class _ScrapeParser:
         return self.start_s if self.scrape == 0 else None
 
     def observation(self) -> Observation:
-        """Return the parsed time series. Raises InputError if most lines were invalid, or if several scrapes have no times."""
+        """Return the time series from all Prometheus scrapes that were parsed, with the data quality messages about them.
+
+        Raises InputError if most lines were invalid, or if there are several scrapes and their times are unknown.
+        """
         total = self.samples + self.bad
         if not self.samples or self.bad > _BAD_SHARE_MAX * total:
             first = next((str(f) for f in self.finding_log.findings() if f.kind is FindingKind.BAD_LINE), "it holds no samples")

@@ -80,8 +80,8 @@ def _is_requests(name: str, unit: str) -> bool:
 def request_rate(observation: Observation, name: str | None, others: bool = False) -> tuple[Series, tuple[Finding, ...]]:
     """Return the metric `name` as one time series of requests per second, and messages for the user about the conversions.
 
-    Counters become rates, and series with different labels are summed. Raises InputError if the metric measures something else,
-    such as CPU usage. If `others` is set, a single such series is returned unchanged instead.
+    Counters become rates, and series with different labels are summed. A metric that measures something else, such as CPU usage,
+    raises InputError, unless `others` is set and it has only one series, which is then returned unchanged.
     """
     finding_log = FindingLog()
     rates = []

@@ -112,15 +112,15 @@ class TimeColumnParser:
         return found.astype(np.int64) / 1e6
 
     def _has_other_units(self, numbers: Floats) -> bool:
-        """Return whether an epoch time is so large that it must be in a finer unit than its column, such as ms among seconds."""
+        """Return whether any of these epoch times is too large for the unit detected for its column, such as ms among seconds."""
         assert self._scale is not None
         scale, origin_s = self._scale
         return not origin_s and bool((np.abs(numbers) * scale >= 1e11).any())
 
     def _memoise_all(self, cells: Sequence[str], memo: dict[str, float]) -> bool:
-        """Parse each timestamp text that is not yet in the cache `memo`, and store its epoch seconds.
+        """Parse each timestamp in `cells` that is not yet in the cache `memo`, and store its epoch seconds there.
 
-        Returns False if one is invalid.
+        Returns whether all of them are valid.
         """
         if len(memo) > _MEMO_MAX:
             memo.clear()

@@ -36,7 +36,7 @@ OPPOSITE: Final[dict[IntervalEnd, IntervalEnd]] = {"low": "high", "value": "valu
 
 
 class UnreachableLatencyError(InputError):
-    """The latency objective is below the latency of a single request on an idle node."""
+    """Raised if no cluster can meet the latency objective, because a single request on an idle node already takes longer."""
 
     def __init__(self, zero_load_ms: float, objective: Objective) -> None:
         self.zero_load_ms = zero_load_ms
@@ -59,7 +59,7 @@ class CapacityModel(ABC):
 
     @abstractmethod
     def nodes_needed(self, load_per_s: float) -> int | None:
-        """Return the fewest nodes that can serve this load, or None if no number can."""
+        """Return the fewest nodes that serve this load within the latency and utilisation limits, or None if no number can."""
 
     @abstractmethod
     def latency_ms(self, load_per_s: float, nodes: int) -> float:
@@ -210,7 +210,10 @@ class ConcurrencyUslModel(CapacityModel):
 
     @property
     def peak_concurrency(self) -> float:
-        """The number of concurrent requests at which a node's throughput peaks, at most twice the largest measured number."""
+        """The number of concurrent requests at which a node's throughput peaks.
+
+        It is capped at twice the largest number in the load test, because the fitted curve is not trusted beyond that.
+        """
         return min(self.valid_up_to, peak_load(self.alpha, self.beta))
 
     @property
@@ -311,7 +314,10 @@ class ClusterUslModel(CapacityModel):
         return high
 
     def best_node_count(self) -> int:
-        """Return the node count at which the cluster's throughput peaks, at most twice the largest count that was measured."""
+        """Return the node count at which the cluster's throughput peaks.
+
+        It is capped at twice the largest count in the load test, because the fitted curve is not trusted beyond that.
+        """
         top = min(self.valid_up_to, peak_load(self.alpha, self.beta), PLANNER_MEMBERS_MAX)
         if top < 1:
             return 1

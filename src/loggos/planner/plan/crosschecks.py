@@ -53,7 +53,7 @@ def middle_scenario(plan: Plan) -> LoadScenario:
 
 
 def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
-    """Yield whether a capacity plan's utilisation stays within its limit after the failures that it must survive."""
+    """Yield a pass/fail check that a capacity plan stays within its utilisation limit after the failures that it must survive."""
     best = plan.chosen
     intent = plan.intent
     left = min(survivors(best.nodes, intent.site, case) for case in loss_cases(intent.survive))
@@ -64,9 +64,10 @@ def check_headroom(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
-    """Yield whether a capacity plan has enough cores by the square-root staffing rule: the busy cores plus their square root.
+    """Yield a pass/fail check that a capacity plan has enough cores after failures, by the square-root staffing rule.
 
-    That rule assumes one queue for all cores.
+    That rule asks for the mean number of busy cores plus its square root. Nothing is yielded if the CPU time of a request is
+    unknown.
     """
     service = plan.intent.demand.service
     best = plan.chosen
@@ -83,7 +84,10 @@ def check_staffing(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
-    """Yield whether a capacity plan with topics has the cores and memory that Google's sizing rule for Kafka recommends."""
+    """Yield a pass/fail check that a capacity plan has the cores and memory that Google's sizing rule for Kafka recommends.
+
+    Nothing is yielded if the plan has no Kafka topics.
+    """
     if plan.intent.streams is None:
         return
     flow = middle_scenario(plan)
@@ -100,7 +104,7 @@ def check_kafka(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_partitions(plan: Plan) -> Iterator[CrossCheck]:
-    """Yield whether a capacity plan has as many partitions as Confluent's rule recommends for its throughput."""
+    """Yield a pass/fail check that a capacity plan has as many Kafka partitions as Confluent recommends for its throughput."""
     streams = plan.intent.streams
     if streams is None or plan.partitions is None:
         return
@@ -144,7 +148,7 @@ def check_hdfs(plan: Plan) -> Iterator[CrossCheck]:
 
 
 def check_voters(plan: Plan) -> Iterator[CrossCheck]:
-    """Yield whether a capacity plan's consensus members match ZooKeeper's ensemble sizes and etcd's hardware recommendations."""
+    """Yield pass/fail checks of a capacity plan's consensus group against the sizing advice for ZooKeeper and etcd."""
     group = plan.groups.get("voters")
     if group is None:
         return

@@ -35,10 +35,10 @@ Quantity = float | Interval
 
 
 class Objective(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The service level objective.
+    """The service level objective that a planned cluster must meet, as the user states it: a latency and an availability.
 
-    `latency_ms` applies to `quantile`, or to the mean if there is none. `availability` is the fraction of time during which the
-    service must be able to serve its peak load.
+    `latency_ms` limits the latency `quantile` (such as 0.99), or the mean if that is None. `availability` is the fraction of time
+    during which the cluster must be able to serve its peak load.
     """
 
     latency_ms: Positive
@@ -221,9 +221,9 @@ class Intent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def estimate(quantity: Quantity) -> Estimate:
-    """Convert an input number, which may have a low and a high bound, to an Estimate.
+    """Convert a number from the planner's input, which may have a low and a high bound, to an `Estimate` (value, low, high).
 
-    An exact number gets an interval of zero width.
+    For an exact number, all three are equal.
     """
     if isinstance(quantity, Interval):
         return Estimate(quantity.value, quantity.low, quantity.high)
@@ -283,9 +283,10 @@ def quantity_problems(key: str, quantity: Quantity | None) -> list[Problem]:
 
 
 def demand_problems(demand: Demand) -> list[Problem]:
-    """Return errors, as (TOML key path, message), unless a request's cost is given in exactly one way.
+    """Return errors, as (TOML key path, message), in the part of the planner's input that states the cost of a request.
 
-    If it is given as a load test, that must have a throughput for each load, and at least 6 different loads.
+    It must give exactly one of a service time, a scalability law and a load test. A load test needs a throughput for each load,
+    and at least 6 different loads to fit a curve to.
     """
     given = [key for key in ("service", "scaling", "points") if getattr(demand, key) is not None]
     if len(given) != 1:

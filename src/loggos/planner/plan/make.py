@@ -52,18 +52,19 @@ class PlanOption(NamedTuple):
 
     @property
     def binding(self) -> NodeCount:
-        """The sizing calculation that explains this candidate cluster's node count.
+        """The calculation of how many nodes each resource (such as memory or disk) needs, which led to this cluster's size.
 
-        It is that of the highest load scenario (low, middle or high) that needs exactly this many nodes.
+        There is one calculation each for the low, middle and high load estimate. This is the highest that gives exactly this
+        size.
         """
         return next((need for need in reversed(self.needs) if need.nodes == self.nodes), self.needs[-1])
 
 
 class PartitionPlan(NamedTuple):
-    """The distribution of partition replicas over the chosen nodes.
+    """The part of a capacity plan that gives the number of Kafka partitions, and how their replicas are spread over the nodes.
 
-    `per_node` and `leaders` are (minimum, maximum) per node. `moved` counts the replicas that move when today's cluster grows to
-    the planned size.
+    `per_node` and `leaders` are the (minimum, maximum) numbers of replicas and of leaders on a node. `moved` counts the replicas
+    that move when today's cluster grows to the planned size.
     """
 
     total: int
@@ -180,11 +181,11 @@ def unreached_scenarios(needs: list[NodeCount], infeasible: list[InfeasibleType]
 def search_node_counts(
     intent: Intent, expected_load: ExpectedLoad
 ) -> tuple[list[NodeCount | InfeasibleType], dict[str, QuorumGroup], list[str]]:
-    """Size the cluster for every machine type and load scenario, and size its quorums (consensus members and replicas).
+    """Compute the nodes that each machine type needs in each load scenario, and the numbers of voters and replicas (quorums).
 
-    Returns the node counts or the reasons why there are none, the quorums, and the reasons if no quorum size is enough. The
-    quorums and the serving nodes share the allowed downtime. So if no machine type can serve the expected load, the search is
-    repeated with quorums that are allowed half as much downtime.
+    Returns three things: each node count or the reason why there is none, the quorums, and error messages if no quorum size is
+    enough. Outages of a quorum and of the serving nodes both count against the availability objective. So if no machine type
+    meets the objectives at the most likely load, the search is repeated with quorums that may be down half as often.
     """
     outage = 1 - intent.objective.availability
     found: list[NodeCount | InfeasibleType] = []
@@ -267,9 +268,10 @@ def build_option(
     regret: float,
     groups: dict[str, QuorumGroup],
 ) -> PlanOption:
-    """Compute the cost, latency, utilisation and availability of a cluster of `nodes` nodes under the low, middle and high load.
+    """Return a candidate cluster of `nodes` nodes for a capacity plan, with its cost, latency, utilisation and availability.
 
-    `needs` holds the node count that each of those load scenarios requires of one machine type.
+    `needs` holds the node count that the low, middle and high load each require of its machine type. `regret` is its worst extra
+    cost over the best choice in hindsight, and `groups` holds the numbers of voters and replicas.
     """
     kind = needs[0].kind
     left = min(survivors(nodes, intent.site, case) for case in loss_cases(intent.survive))

@@ -31,10 +31,10 @@ class Requirement(NamedTuple):
 
 
 class NodeCount(NamedTuple):
-    """The number of `nodes` of one machine type that a load scenario ("low", "middle" or "high") needs, including spares.
+    """The result of sizing a cluster of one machine type for the low, middle or high load estimate: `nodes`, including spares.
 
-    `alive` of them must be working, and `availability` is the fraction of time during which they are and all quorums are up.
-    `requirements` gives the nodes that each resource needs, and `steps` explains each addition of spares.
+    `alive` of them must be working to serve the load, and `availability` is the fraction of time during which they are and all
+    quorums are up. `requirements` gives the nodes that each resource needs, and `steps` explains each addition of spares.
     """
 
     kind: NodeType
@@ -110,9 +110,10 @@ def describe_overload(model: capacity.CapacityModel, scenario: LoadScenario) -> 
 def memory_requirements(
     intent: Intent, kind: NodeType, scenario: LoadScenario, groups: dict[str, QuorumGroup]
 ) -> list[Requirement]:
-    """Return how many nodes are needed for the memory of cached data and of requests in progress, as a list of at most one entry.
+    """Return how many nodes of the type `kind` are needed to hold the cached data and the requests in progress in memory.
 
-    The requests in progress follow from Little's law, assuming that each takes as long as the latency objective allows.
+    The result is a list with one requirement, or empty if they need no memory. Each request is assumed to take as long as the
+    latency objective allows.
     """
     in_flight_gb = scenario.per_s * intent.objective.latency_ms / 1000 * intent.demand.memory_mb_per_request / MB_PER_GB
     held_gb = 0.0

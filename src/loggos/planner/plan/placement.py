@@ -82,9 +82,9 @@ def zone_shares(total: int, capacities: Sequence[int], nodes: Sequence[int], hel
 
 
 def per_zone_max(replication: int, nodes: Sequence[int]) -> int:
-    """Return how many replicas of one partition a zone must be allowed to hold, given the number of `nodes` in each zone.
+    """Return the lowest limit on one partition's replicas per zone that still lets all `replication` replicas be placed.
 
-    Raises InputError if there are fewer nodes than the replication factor.
+    `nodes` holds the number of nodes in each zone. Raises InputError if there are fewer nodes than replicas.
     """
     for limit in range(1, replication + 1):
         if sum(min(limit, size) for size in nodes) >= replication:
@@ -124,9 +124,9 @@ def place_replicas(partitions: int, replication: int, zone_of: Sequence[int]) ->
 
 
 def balance_leaders(placement: Placement) -> Placement:
-    """Reorder each partition's replicas so that the preferred leaders are spread evenly over the nodes. No data moves.
+    """Return `placement` with each partition's replicas reordered so that the preferred leaders are spread evenly over the nodes.
 
-    Each partition goes to the replica that leads the fewest so far. Later passes transfer leadership from overloaded nodes.
+    The first replica is the preferred leader, as in Kafka. No data moves.
     """
     led = [0] * len(placement.zone_of)
     rows: list[list[int]] = placement.replicas.tolist()
@@ -145,10 +145,10 @@ def balance_leaders(placement: Placement) -> Placement:
 
 
 def reassign(placement: Placement, zone_of: Sequence[int], removed: Sequence[int] = ()) -> Reassignment:
-    """Rebalance partition replicas with few moves after nodes were added (appended to `zone_of`) or `removed`.
+    """Rebalance partition replicas after nodes were added or `removed`, and return the placement and the number of moves.
 
-    Replicas leave only nodes that exceed their new share, and zones that hold too many of one partition. Raises InputError if
-    fewer nodes than replicas remain.
+    `zone_of` gives each node's zone, with added nodes at the end. To keep the moves few, replicas leave only nodes that hold more
+    than an even share, and zones that hold too many of one partition. Raises InputError if fewer nodes than replicas remain.
     """
     assert tuple(zone_of[: len(placement.zone_of)]) == placement.zone_of, "a node keeps its number and its zone"
     reassigner = _Reassigner(placement, tuple(zone_of), tuple(sorted(removed)))
@@ -161,10 +161,7 @@ def reassign(placement: Placement, zone_of: Sequence[int], removed: Sequence[int
 
 
 class _Reassigner:
-    """Moves partition replicas between nodes until each has its even share.
-
-    It tracks each node's replicas and counts the moves.
-    """
+    """A helper that moves partition replicas between nodes until they are spread evenly, and counts the moves."""
 
     def __init__(self, placement: Placement, zone_of: tuple[int, ...], removed: tuple[int, ...]) -> None:
         self.zone_of = zone_of
@@ -251,7 +248,7 @@ class _Reassigner:
         return sum(self.zone_of[node] == zone for node in self.rows[partition])
 
     def move(self, partition: int, node: int, to: int) -> None:
-        """Move a partition's replica from `node` to the node `to`, and update the counts."""
+        """Move a partition's replica from `node` to the node `to`, and update the replica counts of nodes and zones."""
         row = self.rows[partition]
         row[row.index(node)] = to
         del self.holds[node][partition]

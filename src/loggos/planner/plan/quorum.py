@@ -17,7 +17,7 @@ from loggos.planner.plan.intent import Intent, Survive, Topology
 
 
 class QuorumGroup(NamedTuple):
-    """The voting members of a cluster, or the replicas of one partition: `needed` of the `total` must be up to accept writes.
+    """A planned group of consensus members, or of one partition's replicas: `needed` of the `total` must be up to accept writes.
 
     `per_zone` holds the members per zone of each region. `availability` is that of writes, and `read` that of reads, which need
     only one member. `why` explains why a smaller group is not enough.

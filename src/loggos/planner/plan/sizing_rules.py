@@ -63,7 +63,7 @@ def partitions(target_mb_per_s: float, produce_mb_per_s: float, consume_mb_per_s
 def redpanda_memory_gb(partitions: int, replication: int, mb_per_replica: float = REDPANDA_MB_PER_REPLICA) -> float:
     """Return the GB of memory that Redpanda needs across the cluster for all replicas of these partitions.
 
-    Older releases need 4 MB per replica instead of 2. Source: Redpanda, "Sizing".
+    `mb_per_replica` defaults to 2; older Redpanda releases need 4. Source: Redpanda, "Sizing".
     """
     checks.count("partitions", partitions)
     checks.count("replication", replication)
@@ -81,7 +81,10 @@ def namenode_bytes(files: int, blocks: int) -> int:
 
 
 def hdfs_blocks(raw_mb: float, block_mb: float = 128, replication: int = 3) -> float:
-    """Return how many distinct blocks fit in `raw_mb` of disk space. Source: Cloudera, "HDFS overview"."""
+    """Return how many HDFS blocks, each stored `replication` times, fit in `raw_mb` of disk.
+
+    Source: Cloudera, "HDFS overview".
+    """
     checks.count("replication", replication)
     return checks.not_negative("raw_mb", raw_mb) / (checks.positive("block_mb", block_mb) * replication)
 
@@ -92,12 +95,18 @@ def namenode_heap_gb(blocks: float) -> float:
 
 
 def datanode_extra_heap_gb(replicas: int) -> float:
-    """Return the extra DataNode heap: 1 GB per million replicas above 4 million. Source: Cloudera, "HDFS", DataNode heap."""
+    """Return the GB of heap that an HDFS DataNode needs beyond its base size: 1 per million block replicas above 4 million.
+
+    Source: Cloudera, "HDFS", DataNode heap.
+    """
     return max(0, checks.count("replicas", replicas, 0) - DATANODE_REPLICAS_FREE) / 1_000_000
 
 
 def datanodes(raw_tb: float) -> int:
-    """Return the fewest DataNodes that hold at most 100 TB each. Source: Cloudera, "HDFS", DataNode density."""
+    """Return how many HDFS DataNodes are needed for `raw_tb` TB, at up to 100 TB each.
+
+    Source: Cloudera, "HDFS", DataNode density.
+    """
     return max(1, ceil(checks.not_negative("raw_tb", raw_tb) / DATANODE_TB_MAX))
 
 
@@ -131,7 +140,7 @@ def etcd_recovery_s(data_mb: float, disk_mb_per_s: float = 10.0) -> float:
 
 
 class ZooKeeperMember(NamedTuple):
-    """The recommended setup of one ZooKeeper server."""
+    """The result of a sizing rule for one ZooKeeper server: its heap, and whether it needs more heap or a dedicated log disk."""
 
     heap_gb: float
     more_heap: bool

@@ -23,7 +23,7 @@ class Paragraph:
 
 @dataclass(frozen=True, slots=True)
 class BulletList:
-    """A bulleted list."""
+    """A report element that shows its `lines` as a bulleted list."""
 
     lines: Sequence[str]
 
@@ -37,7 +37,10 @@ class Tiles:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table. The first column and those whose indices are in `text_columns` hold text, and the others hold numbers."""
+    """A report element that shows a table.
+
+    The first column and those whose indices are in `text_columns` hold text, and the others hold numbers.
+    """
 
     columns: Sequence[str]
     rows: Sequence[Sequence[str]]
@@ -56,7 +59,7 @@ class Checklist:
 
 @dataclass(frozen=True, slots=True)
 class DefinitionList:
-    """Bulleted lists under short headings, as (heading, lines) pairs."""
+    """A report element that shows several bulleted lists, each under a short heading, given as (heading, lines) pairs."""
 
     shown: Sequence[tuple[str, Sequence[str]]]
 
@@ -105,7 +108,7 @@ def format_percent(value: float) -> str:
 
 
 def format_percent_interval(estimate: Estimate) -> str:
-    """Format a utilisation and its interval as percentages."""
+    """Format an estimated utilisation and its interval as percentages. An infinite upper bound is shown as "overloaded"."""
     if estimate.low == estimate.value == estimate.high:
         return format_percent(estimate.value)
     high = format_percent(estimate.high) if not isinf(estimate.high) else "overloaded"

@@ -129,7 +129,8 @@ def _format_month(months: float) -> str:
 def nodes_needed(plan: Plan, scenario_name: str, per_s: float, years: float) -> int | None:
     """Return how many nodes of the plan's machine type are needed for `per_s` requests per second, `years` from today.
 
-    `scenario_name` selects the "low", "middle" or "high" estimate of the other inputs. Returns None if no number is enough.
+    `scenario_name` selects the "low", "middle" or "high" estimate of data size, topic throughput and request cost. Returns None
+    if no number is enough.
     """
     load_scenario = scenario(plan.intent, scenario_name, LEVELS[scenario_name], per_s, years)
     found = count_nodes(plan.intent, plan.chosen.kind, load_scenario, plan.groups)
@@ -137,7 +138,10 @@ def nodes_needed(plan: Plan, scenario_name: str, per_s: float, years: float) -> 
 
 
 def max_load_after_losses(plan: Plan, nodes: int) -> float:
-    """Return the most requests per second that `nodes` nodes of the plan's machine type serve after the tolerated failures."""
+    """Return the most requests per second that `nodes` nodes serve after the worst failure that the capacity plan must survive.
+
+    The nodes are of the plan's recommended machine type. The result is NaN if that type cannot meet the latency objective.
+    """
     intent = plan.intent
     try:
         model = capacity.model(intent.demand, plan.chosen.kind, intent.objective, intent.utilisation_max, "value")

@@ -74,7 +74,7 @@ def render_check(claim: str, evidence: str, holds: bool | None) -> str:
 
 
 def render_table(table: Table) -> str:
-    """Render a table. In numeric columns, an interval in brackets is shown below its value."""
+    """Return the HTML of a report's table. In a numeric cell such as "5 [4, 6]", the interval is shown below the value."""
 
     def cell(tag: str, column_index: int, text: str) -> str:
         kind = ' class="words"' if column_index in table.text_columns else ""

@@ -16,7 +16,7 @@ from loggos.planner.types import Estimate
 
 
 def finite_or_none(value: float) -> float | None:
-    """Return the value, or None if it is NaN or infinite."""
+    """Return the value, or None if it is NaN or infinite, which JSON cannot represent."""
     return value if isfinite(value) else None
 
 

@@ -37,7 +37,7 @@ def heading(verdict: ServiceVerdict) -> str:
 
 
 def verdict_blocks(verdict: ServiceVerdict) -> list[Block]:
-    """Return the report's lists on one Loggos service: reasons, configuration, trade-offs, limits and what to measure."""
+    """Return the report's lists of advice on one Loggos service: reasons, settings, trade-offs, limits and benchmarks."""
     named = (
         ("Why", verdict.why),
         ("Configure", verdict.configure),
@@ -70,7 +70,10 @@ def voters_note(advice: Advice) -> str:
 
 
 def layout_blocks(advice: Advice) -> list[Block]:
-    """Return the report's table of ways to place the cluster's voting members, with a latency chart for several regions."""
+    """Return the report's table of ways to place the cluster's voting members, with the latency and availability of each.
+
+    If the application spans several regions, a latency chart precedes it, and a note lists any assumed round-trip times.
+    """
     needs = advice.needs
     columns = ("layout", "write, home", "write, worst region", "survives", "available", "downtime, min/year")
     rows = []
