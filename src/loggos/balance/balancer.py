@@ -42,7 +42,7 @@ from loggos.base.errors import ConfigError
 
 
 class SendRejection(Enum):
-    """Why a request must not be sent."""
+    """An enum of the reasons for which a load balancer refuses to send a request: its concurrency limit, or a close deadline."""
 
     OVER_LIMIT = "the concurrency limit is reached"
     TOO_LATE = "the time until the deadline is less than the median latency"
@@ -106,7 +106,10 @@ class Balancer:
             self._stale_at_s = -inf
 
     def splits(self, now_s: float) -> tuple[ZoneSplit, ...]:
-        """Return the eligible endpoints, grouped by zone with each group's share of the requests."""
+        """Return the endpoints that may receive requests at `now_s`, in groups, each with its fraction of the requests.
+
+        With zone-aware routing the groups are by availability zone. Without it there is a single group.
+        """
         if now_s >= self._stale_at_s:
             self._eligible = eligible = self._filters.apply(self._endpoints, now_s)
             splits = (ZoneSplit(1.0, eligible),) if self._zones is None else self._zones.split(eligible)

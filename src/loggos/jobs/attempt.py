@@ -46,11 +46,14 @@ _JOBS_PACKAGE: Final = os.path.dirname(__file__)
 
 
 class FatalRecordError(JobError):
-    """An input record makes a Hadoop Streaming command exit. Only a later attempt at the task can skip that record."""
+    """The exception for an input record that makes a Hadoop Streaming command exit.
+
+    Only a retry of the task can skip that record.
+    """
 
 
 class Step(ABC):
-    """One step of a job: a map phase, followed by a reduce phase unless `reducers` is 0.
+    """The base class for the code of one step of a job: a map phase, followed by a reduce phase unless `reducers` is 0.
 
     If `reducers` is None, their number comes from the job's settings, or else from the size of the input.
     """
@@ -175,9 +178,10 @@ class Attempt:
         return self._open.enter_context(file)
 
     def ranges(self) -> Iterator[InputRange]:
-        """Yield the byte or offset ranges of a map task's input split.
+        """Yield the parts of files or Kafka partitions that make up this map task's input split.
 
-        `self.file` names the current range's file. After each range, InputError is raised if that file has changed.
+        `self.file` is set to the path of each in turn. InputError is raised after a part if its file has changed since the job's
+        splits were computed.
         """
         copies = self.directory.path_of("input/")
         for input_range in self.task.plan.splits[0]:
@@ -257,7 +261,10 @@ class Attempt:
         return self.failure_at_current_record(reason, escape_surrogates("".join(report.format()))[-TRACE_CHARS:])
 
     def try_skip(self, failure: AttemptFailure) -> bool:
-        """Count the input record that caused `failure` as skipped and return True. Return False at the --skip limit."""
+        """Count the bad input record that caused `failure` as skipped, and return True.
+
+        Return False instead if this task has already skipped as many records as the job's --skip option allows.
+        """
         if self.counters.get(SKIPPED, 0) >= self.settings.skip:
             return False
         self.count(SKIPPED)

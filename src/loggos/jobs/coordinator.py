@@ -55,7 +55,10 @@ from loggos.jobs.task_planner import StepInstance, TaskPlanner
 
 
 class Stage(NamedTuple):
-    """Map-reduce steps that are repeated up to `times` times, or until `until(counters)` is true after an iteration."""
+    """A part of a job's definition: map-reduce steps that run up to `times` times in a loop.
+
+    The loop ends early if `until`, called with the counters of an iteration, returns true.
+    """
 
     steps: tuple[Step, ...]
     times: int = 1
@@ -63,7 +66,7 @@ class Stage(NamedTuple):
 
 
 class JobStopped(JobError):
-    """The job was killed, or another process has resumed it, so this process must stop running it."""
+    """The exception that makes this process stop running a job, because the job was killed or another process has resumed it."""
 
 
 def _now_ms() -> int:
@@ -170,7 +173,10 @@ class JobCoordinator:
             ) from None
 
     def publish(self, committer: OutputCommitter) -> None:
-        """Commit the job's final output and mark the job as succeeded. Once its status is PUBLISHING, it cannot be killed."""
+        """Move the job's output files to its output directory with `committer`, and record that the job has succeeded.
+
+        The decision to publish is recorded first, and from then on the job cannot be killed.
+        """
         if not self._state.is_decided:
             committer.prepare()
         self.record(StatusChanged(JobStatus.PUBLISHING, _now_ms()))

@@ -82,9 +82,8 @@ class FsDirectory:
     def open_for_write(self, name: str, *, is_intermediate: bool = False) -> Iterator[IO[bytes]]:
         """Open a file for writing, as a context manager. The file is durable when the context exits.
 
-        On Loggos's file system, a file with `is_intermediate`, such as map output, gets a replication factor of 2.
-
-        Where the file system allows it, a missing parent is not created, so that a killed job's directory stays deleted.
+        On Loggos's file system, a file with `is_intermediate`, such as map output, has only 2 replicas, because it can be
+        computed again. Where possible, a missing parent directory is not created, so that a killed job's directory stays deleted.
         """
         options = {"create_parent": False, "replication": 2 if is_intermediate else None} if self._is_loggos else {}
         with self.fs.open(self.path_of(name), "wb", **options) as file:

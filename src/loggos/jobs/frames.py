@@ -56,7 +56,7 @@ def sign(secret: bytes, data: bytes) -> bytes:
 
 
 def verify(secret: bytes, data: bytes) -> memoryview:
-    """Return signed data without its signature. Raises JobError if the signature is wrong."""
+    """Check the HMAC-SHA256 at the start of `data` against `secret`, and return the rest. Raises JobError on a mismatch."""
     body = memoryview(data)[SIGNATURE_BYTES:]
     if not hmac.compare_digest(data[:SIGNATURE_BYTES], hmac.digest(secret, body, "sha256")):
         advice = "only the user who started it can resume it; to use another machine, copy job.key from $LOGGOS_JOBS to it"

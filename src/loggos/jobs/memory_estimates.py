@@ -66,7 +66,10 @@ def _slots(kind: type) -> list[str]:
 
 
 def _state(item: Any) -> tuple[Any, ...]:
-    """Return the constructor arguments and the state that pickle would store for `item`, or () if it cannot be pickled."""
+    """Return the constructor arguments and the state that pickle would store for `item`, or () if it cannot be pickled.
+
+    Their size serves as an estimate of the memory that `item` holds.
+    """
     try:
         reduced = item.__reduce_ex__(4)
     except (TypeError, ValueError, RuntimeError, AttributeError, pickle.PicklingError):

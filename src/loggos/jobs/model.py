@@ -91,7 +91,10 @@ class Job:
         return runner.run(self.stages_to_run, self.code or self._find_reference(), inputs, os.fspath(output), **options)
 
     def _find_reference(self) -> tuple[str, ...]:
-        """Return ("FILE:NAME",) if the global variable NAME of a Python file holds this job, or else ()."""
+        """Return ("FILE:NAME",) if the global variable NAME of a Python file holds this job, or else ().
+
+        Another process can load the job's code from that reference in order to resume the job.
+        """
         for module in [sys.modules.get(name) for name in ("__main__", self._functions()[0].kind.__module__)]:
             names = [name for name, value in getattr(module, "__dict__", {}).items() if value is self]
             if names and (file := getattr(module, "__file__", None)):

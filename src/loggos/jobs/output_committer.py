@@ -32,9 +32,10 @@ class OutputCommitter:
         self._made = made
 
     def prepare(self) -> None:
-        """Check that the output directory does not exist, and gather the output files in a staging directory.
+        """Gather a job's output files in one staging directory, so that a single rename can later make them all visible.
 
-        Staging is skipped on a file system that cannot rename a directory atomically.
+        Nothing is moved on a file system without atomic directory renames. Raises JobError if the output directory already
+        exists.
         """
         check_output_absent(self._output)
         if self._output.renames_atomically:

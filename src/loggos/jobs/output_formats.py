@@ -47,9 +47,9 @@ def _with_labels(value: Any) -> Any:
 
 
 def _index_columns(frame: Any) -> dict[int, Any]:
-    """Return the output column name for each level of a DataFrame's index, by level number.
+    """Return the column name under which each level of a DataFrame's index is written to a job's output, by level number.
 
-    A level is left out if the DataFrame has a column with the same name and the same values.
+    A level is left out if it would duplicate a column that has the same name and the same values.
     """
     index = frame.index.set_names(list(range(frame.index.nlevels)))  # pandas takes a level's number for a name, if there is one
     names = {}
@@ -86,10 +86,7 @@ def _unique(names: list[Any]) -> list[Any]:
 
 
 def _rows(frame: Any) -> list[dict[Any, Any]]:
-    """Return a pandas DataFrame's rows as dicts, including its index if that holds data.
-
-    The columns are temporarily numbered, because pandas converts or rejects some kinds of column name.
-    """
+    """Return a pandas DataFrame's rows as dicts by column name. Its index is included unless it holds only row numbers."""
     levels = _index_columns(frame) if _has_labels(frame) else {}
     names = _unique([*levels.values(), *frame.columns])
     depth = frame.index.nlevels
@@ -158,9 +155,10 @@ def _builtin(value: Any) -> Any:
 
 
 def _quick_json(items: list[Any]) -> bytes | None:
-    """Encode the items as JSON Lines with msgspec, or return None if the caller must use the slower json module.
+    """Encode `items` as JSON Lines with the fast msgspec library, or return None if the caller must use the json module.
 
-    msgspec rejects keys that are not text and lone surrogates, and silently turns NaN and infinity into null.
+    That is the case for values that msgspec rejects, such as lone surrogates, and for NaN and infinity, which it would silently
+    turn into null.
     """
     try:
         data = _JSON.encode_lines(items)
@@ -213,7 +211,10 @@ _PLAIN: Final = {str, int, float}
 
 
 def plain_lines(keys: Sequence[Any], values: Sequence[Any]) -> bytes:
-    """Encode pairs of strings and numbers as tab-separated lines in one call. Returns b"" if any field has another type."""
+    """Return one line "key<TAB>value" for each pair of `keys` and `values`, as bytes. This is a fast path for text output.
+
+    If any of them is not a string or a number, b"" is returned and the caller must use the general encoder.
+    """
     fields = [None] * (2 * len(keys))
     fields[::2] = keys
     fields[1::2] = values

@@ -16,7 +16,7 @@ Counters = dict[str, int]
 
 
 class JobError(LoggosError):
-    """A job is invalid or did not succeed. The message gives the reason and the next step."""
+    """The exception for a MapReduce job that is invalid or did not succeed. Its message gives the reason and what to do."""
 
 
 class JobSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -158,7 +158,7 @@ class AttemptResult(msgspec.Struct, frozen=True):
 
 
 class TaskAttempt(msgspec.Struct, frozen=True):
-    """Everything that a worker needs for one attempt at a map or reduce task.
+    """The message that asks a worker to make one attempt at a map or reduce task, with everything that it needs.
 
     - `code`: the pickled map and reduce code.
     - `plan`: the number of reducers and, for a mapper, its input split.

@@ -69,7 +69,7 @@ def cluster_of(urls: Sequence[str]) -> str:
 
 
 def _default_cluster() -> str:
-    """Return the addresses in the profile that $LOGGOS_PROFILE names, or else the standard address."""
+    """Return the cluster address for a job that names none: that of the $LOGGOS_PROFILE profile, or else 127.0.0.1:2181."""
     from loggos.security.profile import find_profile
 
     profile = find_profile()

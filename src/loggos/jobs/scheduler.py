@@ -26,10 +26,10 @@ def key_of(task: TaskAttempt) -> AttemptKey:
 
 
 class TaskScheduler:
-    """Schedules the tasks of one map or reduce phase. `unfinished` holds those that may still need an attempt.
+    """Decides which task of one map or reduce phase each free worker runs, including retries and speculative attempts.
 
-    Attempt numbers start after `earlier_attempts`, so that a late result from an earlier phase is not mistaken for one of this
-    phase.
+    `unfinished` holds the tasks that may still need an attempt. Attempts are numbered from after `earlier_attempts`, so that a
+    late result from an earlier phase is not mistaken for one of this phase.
     """
 
     def __init__(self, tasks: Iterable[TaskAttempt], settings: JobSettings, earlier_attempts: int = 0) -> None:

@@ -57,7 +57,10 @@ def pickle_step(step: Step) -> bytes:
 
 
 class TaskPlanner:
-    """Computes a job's input splits, its map and reduce tasks and its lists of files, from the job's recorded progress."""
+    """A helper of the job coordinator that divides each map-reduce step into tasks, and lists the files that they have written.
+
+    It reads the job's recorded progress, so that a resumed job gets the same tasks.
+    """
 
     def __init__(self, ledger: Ledger, spec: JobSpec) -> None:
         self._state = ledger.state
@@ -170,7 +173,10 @@ class TaskPlanner:
         return (*maps, *[name for number in range(planned.reducers) if (name := task_name(step, REDUCE, number)) in commits])
 
     def obsolete_files(self, step: int) -> list[str]:
-        """Return the intermediate files to delete once step number `step` has finished: its map output and its input."""
+        """Return the temporary files that a job can delete once its map-reduce step number `step` has finished.
+
+        These are that step's map output, and the output of the previous step, which was its input.
+        """
         return [done.shuffle for done in self._state.commits_of(step) if done.shuffle] + [
             made.file for made in self._intermediate_files(step - 1)
         ]
@@ -181,14 +187,11 @@ class TaskPlanner:
 
 
 def map_tasks_of(whole: TaskAttempt) -> list[TaskAttempt]:
-    """Return one map task for each input split. `whole` is the task description that stands for an entire map-reduce step."""
+    """Return one map task for each input split of a map-reduce step. `whole` holds that step's code, splits and settings."""
     plans = [replace(whole.plan, splits=(split,)) for split in whole.plan.splits]
     return [replace(whole, kind=MAP, number=number, plan=plan) for number, plan in enumerate(plans)]
 
 
 def reduce_task_of(whole: TaskAttempt, number: int) -> TaskAttempt:
-    """Return the reduce task for partition `number`.
-
-    `whole` is the task description that stands for an entire map-reduce step.
-    """
+    """Return the reduce task for partition `number` of a map-reduce step. `whole` describes that step: its code and settings."""
     return replace(whole, kind=REDUCE, number=number, plan=replace(whole.plan, splits=()))

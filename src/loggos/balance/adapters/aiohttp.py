@@ -213,7 +213,7 @@ class BalancedSession:
         return opened.socket
 
     def _absolute_url(self, url: str | URL) -> URL | None:
-        """Resolve `url` against the base URL. Return None if it is invalid, so that aiohttp reports the error."""
+        """Return `url` resolved against the balanced service's base URL, or None if it is invalid, which aiohttp then reports."""
         try:
             return self._base.join(URL(url))
         except ValueError:
@@ -229,7 +229,10 @@ async def _discard(response: aiohttp.ClientResponse) -> None:
 
 
 def _translated(error: PoolError) -> aiohttp.ClientError:
-    """Convert a pool's error to aiohttp's. If the retry budget is exhausted, return the last attempt's own error."""
+    """Return the aiohttp exception to raise in place of a load balancing error, so that callers catch only aiohttp's.
+
+    If the retry budget prevented a retry after an aiohttp error, that original error is returned.
+    """
     if isinstance(error, BudgetExhaustedError) and isinstance(error.__cause__, aiohttp.ClientError):
         error.__cause__.add_note(str(error))
         return error.__cause__

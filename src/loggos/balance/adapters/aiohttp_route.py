@@ -88,7 +88,10 @@ class _RoutingConnector:
 
 
 class _QueueTrace:
-    """An aiohttp trace that records whether a request is waiting for the connector's connection limit."""
+    """An aiohttp trace that records whether a request is queued because its client has reached its connection limit.
+
+    A timeout in that queue is not the server's fault, so the load balancer does not count it against the server.
+    """
 
     waiting = False
 

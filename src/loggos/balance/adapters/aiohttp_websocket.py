@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class OpenWebSocket(NamedTuple):
-    """An open WebSocket and its underlying connection."""
+    """The result of a successful WebSocket handshake: the open socket, and the aiohttp connection that carries it."""
 
     socket: aiohttp.ClientWebSocketResponse
     connection: aiohttp.connector.Connection
@@ -28,9 +28,9 @@ class OpenWebSocket(NamedTuple):
 async def open_socket(
     session: aiohttp.ClientSession, url: URL, arguments: dict[str, Any], lease: Lease
 ) -> OpenWebSocket | aiohttp.ClientResponseError:
-    """Open a WebSocket for `url` at the endpoint chosen in `lease`.
+    """Open a WebSocket for `url` at the server that the load balancer chose in `lease`, and return it with its connection.
 
-    If the server rejects the handshake, the error is returned and not raised.
+    If the server rejects the handshake, the error is returned and not raised, so that its HTTP status can decide on a retry.
     """
     routed_session = route_session(session, url.origin(), lease)
     try:
@@ -53,6 +53,6 @@ def classify_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> V
 
 
 async def discard_handshake(result: OpenWebSocket | aiohttp.ClientResponseError) -> None:
-    """Close the WebSocket of an attempt whose result is not used."""
+    """Close the WebSocket that a handshake opened, if any, when a retry or a concurrent attempt supersedes that handshake."""
     if isinstance(result, OpenWebSocket):
         await result.socket.close()

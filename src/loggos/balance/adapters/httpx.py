@@ -53,9 +53,9 @@ class _BaseTransport:
         return lambda response: verdict(response.status_code, response.headers, may_repeat=plan.idempotent)
 
     def _addressed(self, request: httpx.Request, lease: Lease) -> httpx.Request:
-        """Return a copy of `request` whose URL has the address of the endpoint chosen in `lease`.
+        """Return a copy of `request` whose URL has the address of the server that the load balancer chose in `lease`.
 
-        The Host header is unchanged.
+        The Host header and the TLS server name keep the host of the original URL.
         """
         host, port = split_address(lease.endpoint.name)
         extensions = dict(request.extensions)
@@ -71,7 +71,10 @@ class _BaseTransport:
 
 
 def _translated(error: PoolError, request: httpx.Request) -> httpx.TransportError:
-    """Convert a pool's error to httpx's. If the retry budget is exhausted, return the last attempt's own error."""
+    """Return the httpx exception to raise in place of a load balancing error, so that callers catch only httpx's.
+
+    If the retry budget prevented a retry after an httpx transport error, that original error is returned.
+    """
     if isinstance(error, BudgetExhaustedError) and isinstance(error.__cause__, httpx.TransportError):
         error.__cause__.add_note(str(error))
         return error.__cause__
@@ -81,7 +84,7 @@ def _translated(error: PoolError, request: httpx.Request) -> httpx.TransportErro
 
 
 class _Upload(httpx.AsyncByteStream, httpx.SyncByteStream):
-    """A request body that the caller generates while it is being sent."""
+    """An httpx stream that wraps a streamed request body, so that an error in producing it is not counted against the server."""
 
     def __init__(self, stream: httpx.AsyncByteStream | httpx.SyncByteStream, lease: Lease) -> None:
         self._stream = stream

@@ -27,7 +27,10 @@ ORIGINAL_REQUEST: Final = "loggos.asked"  # the name of the request extension
 
 
 class OriginalRequest(NamedTuple):
-    """What an httpx request remembers across redirects: the caller's URL, and the origin of the load-balanced service."""
+    """A record that an httpx request carries across redirects: its first URL, and the origin of the load-balanced service.
+
+    It lets a transport recognize a redirect, and send one that leads to another host without load balancing.
+    """
 
     url: httpx.URL
     service: str | None
@@ -68,10 +71,10 @@ class ServiceMatcher:
         return True
 
     def _may_be_service(self, url: httpx.URL) -> bool:
-        """Return whether `url` may be taken as the name of the balanced service.
+        """Return whether the origin of `url` may be assumed to name the load-balanced service, when no name was configured.
 
-        A URL with an IP address and a port means one specific server, so it qualifies only if that is one of the pool's
-        endpoints.
+        A host name always may. An IP address with a port means one specific server, so it may only if the pool contains that
+        server or is still empty.
         """
         members = self._pool.endpoints()
         if url.port is None or not _is_address(url.host) or not members:

@@ -19,7 +19,8 @@ class StreamedBody:
     async def wrap(self, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
         """Yield the chunks of an asynchronous request body.
 
-        If producing one fails, the endpoint is not blamed. `is_waiting_for_caller` is True while the next chunk is awaited.
+        If `chunks` raises an exception, the load balancer does not count the request as a failure of the server.
+        `is_waiting_for_caller` is True while the next chunk is awaited.
         """
         source = aiter(chunks)
         while True:
@@ -38,7 +39,7 @@ class StreamedBody:
             yield chunk
 
     def wrap_sync(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the chunks of a synchronous request body. If producing one fails, the endpoint is not blamed."""
+        """Yield the chunks of a request body. If `chunks` raises, the request does not count as a failure of the server."""
         source = iter(chunks)
         while True:
             try:
@@ -51,9 +52,10 @@ class StreamedBody:
             yield chunk
 
     def on_cancelled(self) -> None:
-        """Handle a timeout or cancellation of the request.
+        """Handle a timeout or cancellation of a request whose body is being streamed.
 
-        If it was waiting for the caller to produce the next chunk of the body, the endpoint is not blamed.
+        If the application was still producing the next chunk, the delay is not the server's fault, so the load balancer does not
+        count the request as a failure of the server.
         """
         if self.is_waiting_for_caller:
             self._lease.given_up()

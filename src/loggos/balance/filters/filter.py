@@ -14,7 +14,7 @@ from loggos.balance.types import Endpoint
 
 
 class Filter(ABC):
-    """Selects the endpoints that are eligible for requests."""
+    """The interface of a load balancer's filter, which selects the endpoints that may get requests, such as the healthy ones."""
 
     def update(self, endpoints: Sequence[Endpoint], now_s: float) -> None:  # noqa: B027
         """Replace the list of all endpoints, keeping the state of those that remain."""
@@ -28,13 +28,17 @@ class Filter(ABC):
         return inf
 
     def started(self, name: str, now_s: float) -> bool:
-        """Record that a request was sent to the endpoint `name`. Return True if the result of `apply` may have changed."""
+        """Record that a request was sent to the endpoint `name`.
+
+        Return True if this may have changed which endpoints the filter admits, so that the load balancer must apply it again.
+        """
         return False
 
     def finished(self, name: str, now_s: float, latency_s: float, ok: bool | None) -> bool:
-        """Record that a request ended after `latency_s`. Return True if the result of `apply` may have changed.
+        """Record that a request to the endpoint `name` ended after `latency_s` seconds.
 
-        `ok` is whether it succeeded, or None if it was abandoned.
+        `ok` is whether it succeeded, or None if it was abandoned. Return True if this may have changed which endpoints the filter
+        admits, so that the load balancer must apply it again.
         """
         return False
 

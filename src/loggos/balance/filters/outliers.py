@@ -107,7 +107,7 @@ class OutlierEjection(Filter):
         return record.failures_in_a_row >= self._consecutive and self._eject(record, now_s)
 
     def _ejections_max(self) -> int:
-        """Return how many endpoints may be ejected at once."""
+        """Return how many endpoints at most may be ejected from load balancing at the same time for failing requests."""
         return int(self._share_max * len(self._records))
 
     def _eject(self, record: _EndpointStats, now_s: float) -> bool:
@@ -118,9 +118,9 @@ class OutlierEjection(Filter):
         return True
 
     def _sweep(self, now_s: float) -> None:
-        """Do the periodic check: eject the endpoints with unusually low success rates, and restart the request counts.
+        """Eject the endpoints whose success rate since the last call is far below the mean, and reset all request counts.
 
-        It also shortens the next ejection of each endpoint that is not ejected.
+        Ejections get longer when they repeat, so this also forgives one past ejection of each endpoint that is in service.
         """
         first = self._sweep_at_s == -inf
         self._sweep_at_s = now_s + self._interval_s
@@ -135,7 +135,11 @@ class OutlierEjection(Filter):
             record.requests = record.successes = 0
 
     def _success_rate_outliers(self) -> list[_EndpointStats]:
-        """Return the endpoints whose success rate is too far below the mean, worst first."""
+        """Return the statistics of the endpoints whose success rate is unusually low, worst first.
+
+        That means more than the configured number of standard deviations below the mean. Endpoints with too few requests for a
+        meaningful rate are not compared.
+        """
         eligible = [record for record in self._records.values() if record.requests >= self._requests_min]
         if len(eligible) < self._hosts_min:
             return []

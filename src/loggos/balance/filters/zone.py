@@ -47,9 +47,9 @@ class ZoneAware:
         self._zones: tuple[str, ...] = ()
 
     def update(self, endpoints: Sequence[Endpoint]) -> None:
-        """Record which zones have endpoints, healthy or not.
+        """Record which availability zones have endpoints, healthy or not, to estimate each zone's share of the clients.
 
-        Unless the constructor was given `clients`, the clients are assumed to be spread evenly over these zones.
+        Unless the number of clients per zone was configured, clients are assumed to be spread evenly over these zones.
         """
         self._zones = tuple(dict.fromkeys(endpoint.zone for endpoint in endpoints))
 

@@ -128,9 +128,10 @@ class GradientLimit(ConcurrencyLimit):
             self._adjust_limit(now_s, latency_s, in_flight)
 
     def _measure_baseline(self, now_s: float, latency_s: float) -> None:
-        """Add one sample to the measurement of the latency without queueing, during which the limit is at its minimum.
+        """Add a request's latency to the measurement of baseline latency, for which the concurrency limit is temporarily lowered.
 
-        Requests that were sent before the limit was lowered are ignored. After enough samples, the limit is restored.
+        A request that was sent before the limit was lowered is ignored, because it may have queued. Once the configured number of
+        samples is reached, their median becomes the baseline and the limit is restored.
         """
         if now_s - latency_s < self._measuring_since_s:
             return

@@ -60,7 +60,7 @@ class Deadline:
         return now_s >= self.at_s
 
     def has_time_for(self, needed_s: float, now_s: float) -> bool:
-        """Return whether work that takes `needed_s` seconds can finish in time."""
+        """Return whether work that starts at `now_s` and takes `needed_s` seconds would finish by this deadline."""
         return not self.is_expired(now_s) and needed_s <= self.at_s - now_s
 
     def within(self, now_s: float, timeout_s: float) -> Deadline:

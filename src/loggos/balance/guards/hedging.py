@@ -44,7 +44,7 @@ class Hedging:
         self._budget = RetryBudget(share=share, per_s_min=per_s_min)
 
     def request(self, now_s: float) -> None:
-        """Record the first attempt of a request. Each one earns the fraction `share` of a hedged request."""
+        """Record the first attempt of a request, which adds a fraction of one duplicate request to the hedging budget."""
         self._budget.request(now_s)
 
     def answered(self, latency_s: float) -> None:

@@ -23,7 +23,10 @@ class RequestTicket(NamedTuple):
     started_s: float
 
     def without(self, waited_s: float, now_s: float) -> RequestTicket:
-        """Return a copy with a later start time, so that `waited_s` seconds of waiting for the client do not count as latency."""
+        """Return a copy of this record of a request with its start time moved `waited_s` seconds later, at most to `now_s`.
+
+        Time that the server spent waiting for a slow client thus does not count as the server's latency.
+        """
         return self._replace(started_s=min(self.started_s + waited_s, now_s))
 
 
@@ -61,7 +64,7 @@ class LoadMeter:
         return ticket
 
     def finished(self, ticket: RequestTicket, now_s: float) -> None:
-        """Record that the request with this ticket has completed or failed."""
+        """Stop counting a request as in flight, and record its latency. `ticket` is what `started` returned for that request."""
         assert self._in_flight > 0, "a request ended that never started"
         self._in_flight -= 1
         self._latest = LatencySample(now_s, now_s - ticket.started_s)

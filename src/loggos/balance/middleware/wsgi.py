@@ -112,9 +112,9 @@ def _wrap_response(body: Iterable[bytes], file_wrapper: object, on_close: OnClos
 
 
 class _CloseHook:
-    """Calls `on_close` when the WSGI server closes a response, with the seconds that the server spent sending it.
+    """A wrapper for a WSGI response's `close` method, which calls `on_close` once to report that the request has ended.
 
-    That is all the time since the application returned, and is not counted as the request's latency.
+    `on_close` receives the seconds since the application returned, so that time spent sending is not counted as latency.
     """
 
     def __init__(self, body: Iterable[bytes], on_close: OnClose, clock: Callable[[], float]) -> None:
@@ -158,7 +158,7 @@ class _TimedResponse(_CloseHook):
 
 
 class _SizedResponse(_TimedResponse):
-    """A response with a length, usually a list. Servers derive Content-Length from a list of one chunk."""
+    """A wrapper that times the sending of a WSGI response and preserves its `len()`, which servers use to set Content-Length."""
 
     def __len__(self) -> int:
         return len(self._body)  # type: ignore[arg-type]  # used only for sized bodies

@@ -32,7 +32,7 @@ def stable_hash(data: bytes) -> int:
 
 
 def mix(left: int, right: int) -> int:
-    """Combine two hashes into 64 bits with SplitMix64's multipliers. It runs per key and endpoint, so it must be cheap."""
+    """Combine two 64-bit hashes, such as those of a request's key and of an endpoint, into one with SplitMix64's multipliers."""
     value = ((left ^ right) * 0xBF58476D1CE4E5B9) & MASK
     value = ((value ^ (value >> 31)) * 0x94D049BB133111EB) & MASK
     return value ^ (value >> 32)

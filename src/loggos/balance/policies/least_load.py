@@ -27,7 +27,7 @@ View = tuple[list[AnyLoad], list[float] | None]
 
 
 class PowerOfChoices(Policy, Generic[AnyLoad]):
-    """Samples `d` endpoints and picks the one with the lowest cost per weight. Subclasses define the cost."""
+    """The base of load balancing policies that sample `d` random endpoints and pick the one with the lowest cost per weight."""
 
     def __init__(self, dice: Dice, load_table: LoadTable[AnyLoad], d: int) -> None:
         check_choices(d)
@@ -76,7 +76,7 @@ class PowerOfChoices(Policy, Generic[AnyLoad]):
 
 
 class ReportedLoad(Load):
-    """The load that an endpoint last reported, and how many requests this client has since sent to it minus those completed."""
+    """One endpoint's load as a client knows it: the endpoint's last report, and the client's own requests since then."""
 
     __slots__ = ("reported", "reported_at_s", "sent_since")
 

@@ -32,7 +32,7 @@ POOL_SHARE: Final = 0.25  # aim to keep probes of at most this fraction of the e
 
 
 class _Probe:
-    """The load that one endpoint reported when asked, with its time and the number of picks that may still use it."""
+    """A stored reply of one endpoint to a query for its load, with its time and how many more routing decisions may use it."""
 
     __slots__ = ("at_s", "in_flight", "latency_s", "name", "uses_left")
 
@@ -153,7 +153,8 @@ class Prequal(Policy):
     def _choose(self, by_name: dict[str, Endpoint]) -> tuple[_Probe | None, int]:
         """Return the stored load report of the best endpoint in `by_name`, or None, and how many of them have a report.
 
-        The best has the lowest latency among those that are not busy or, if all are busy, the fewest requests in flight.
+        An endpoint is busy if its requests in flight exceed a configured quantile of recent reports. The best has the lowest
+        latency among those that are not busy or, if all are busy, the fewest requests in flight.
         """
         hot_above = self._hot_above()
         best: _Probe | None = None
@@ -197,10 +198,10 @@ class Prequal(Policy):
         )
 
     def _uses_per_probe(self, replicas: int) -> float:
-        """Return for how many picks each load report may be used, so that reports are consumed as fast as they arrive.
+        """Return how many routing decisions may reuse one server's load report, so that the stored reports do not run out.
 
-        `replicas` is the number of endpoints, and the result is between 1 and USES_MAX. A reply adds to the stored reports only
-        if its endpoint has none yet. With `use_reports`, responses add one more report per pick.
+        It is computed from the rates at which reports arrive and are discarded, and is between 1 and USES_MAX. `replicas` is the
+        number of servers.
         """
         if not replicas:
             return 1.0

@@ -72,7 +72,10 @@ AnyLoad = TypeVar("AnyLoad", bound=Load)
 
 
 class LoadTable(Generic[AnyLoad]):
-    """The count of requests in flight for each endpoint. That of a removed endpoint is kept until its last request ends."""
+    """A table of how many requests this client has in flight to each endpoint, which load balancing policies compare.
+
+    A removed endpoint keeps its entry until its last request ends.
+    """
 
     def __init__(self, make: Callable[[], AnyLoad]) -> None:
         self._make = make

@@ -24,9 +24,9 @@ class BackgroundLoop:
     """Runs one pool's background tasks, such as health checks, in the caller's event loop or in a thread of its own."""
 
     def __init__(self, name: str, on_closed: Callable[[], None]) -> None:
-        """Set up without starting a loop or thread.
+        """Create a runner for background tasks, such as health checks, without starting an event loop or a thread yet.
 
-        `on_closed` is called in the loop on closing, after the tasks are cancelled.
+        `on_closed` is called in the event loop when the runner is closed, after its tasks are cancelled.
         """
         self._name = name
         self._on_closed = on_closed
@@ -99,7 +99,7 @@ class BackgroundLoop:
             log.error("pool %s: a background task failed", self._name, exc_info=error)
 
     async def aclose(self) -> None:
-        """Cancel all tasks and stop the thread, from a coroutine."""
+        """Cancel a pool's background tasks, and stop their thread if they have one, without blocking the caller's event loop."""
         if self._loop is asyncio.get_running_loop():
             self._loop = None
             await self._cancel_all()
@@ -107,7 +107,10 @@ class BackgroundLoop:
             await asyncio.to_thread(self.close)
 
     def close(self) -> None:
-        """Cancel all tasks and stop the thread. Tasks in the user's loop are cancelled but not awaited."""
+        """Cancel a pool's background tasks, and stop their thread if they have one.
+
+        If they run in the application's own event loop, this does not wait for them to end.
+        """
         with self._lock:
             loop, self._loop = self._loop, None
             thread, self._thread = self._thread, None

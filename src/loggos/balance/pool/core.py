@@ -145,9 +145,9 @@ class PoolCore:
             self._settle(assignment, self.clock(), ok, report)
 
     def keep_busy(self, assignment: Assignment, report: Report | None) -> Assignment:
-        """Record a request as a success, but keep counting it as in flight, as for an open WebSocket.
+        """Record a request as a success, but keep counting it as load on its endpoint, as for a WebSocket that stays open.
 
-        Return the assignment to release when the connection ends.
+        Return a replacement for `assignment`, which the caller passes to `release` when the connection ends.
         """
         with self._lock:
             now_s = self.clock()
@@ -157,7 +157,7 @@ class PoolCore:
             return Assignment(assignment.endpoint, now_s, assignment.counters)
 
     def abandon(self, assignment: Assignment) -> None:
-        """Note that a request's `Lease` was garbage-collected without being closed. The next `acquire` records it as ended.
+        """Queue a request whose handle was garbage-collected without being closed, so that the next request records it as ended.
 
         This must not take the pool's lock, because the garbage collector may run while this thread holds it.
         """

@@ -59,7 +59,10 @@ class Lease:
         return self._assignment.endpoint
 
     def report(self, report: Report | None) -> None:
-        """Pass the endpoint's load report to the policy when the lease ends. None is ignored."""
+        """Store the load that the server reported in its response, which the load balancing policy gets when the request ends.
+
+        None, for a response without a report, is ignored.
+        """
         if report is not None:
             self._report = report
 
@@ -76,7 +79,7 @@ class Lease:
         self._abandoned = True
 
     def stay(self) -> None:
-        """Count the request as a success now, but keep it in flight until `close`, as for a WebSocket.
+        """Count this request as a success, but keep counting it as load on its server until `close`, as for an open WebSocket.
 
         The time until `close` does not count as latency, and a later error does not count as a failure.
         """
@@ -86,17 +89,17 @@ class Lease:
         self._abandoned = True
 
     def reached(self) -> None:
-        """Record that the client has connected to the endpoint, so the request may have been sent.
+        """Record that the client has connected to the server, so the server may have received this request.
 
-        A later error then does not justify retrying a request that is not idempotent.
+        After that, the request is retried on an error only if it is idempotent.
         """
         self.unsent = False
 
     @property
     def excused(self) -> bool:
-        """Whether an exception is not to count against the endpoint, because the caller has marked the request's outcome.
+        """Whether the caller has ruled out counting this request as a failure of its server, even if it raises an exception.
 
-        The caller marks it as a success with `succeeded`, or as neither success nor failure with `given_up`.
+        The caller does so by marking the request as a success, or as neither success nor failure.
         """
         return self._abandoned or self._ok is True
 
@@ -107,7 +110,10 @@ class Lease:
     # --- acquiring and releasing ------------------------------------------------------------------------------------------------
 
     def close(self, error: BaseException | None = None) -> None:
-        """End the request, with `error` if it raised one. Leaving the block calls this. Calling it again has no effect."""
+        """Report to the load balancer that this request has ended, with `error` if it raised one.
+
+        Leaving the lease's `with` block calls this. Calling it again has no effect.
+        """
         assignment = self._assignment
         if assignment is None or assignment.is_settled:
             return

@@ -79,7 +79,7 @@ class PoolMaintenance:
     async def begin(self) -> None:
         """Start discovery and health checks in the running event loop if necessary, and wait until endpoints are known.
 
-        Raises NoEndpointError if discovery finds none in time.
+        Raises NoEndpointError if discovery finds none within `first_timeout_s`, an argument of the constructor.
         """
         if self._core.closed:
             return  # the request will be rejected, so start nothing
@@ -95,7 +95,7 @@ class PoolMaintenance:
     def begin_in_thread(self) -> None:
         """Start discovery and health checks in a background thread if necessary, and block until endpoints are known.
 
-        Raises NoEndpointError if discovery finds none in time.
+        Raises NoEndpointError if discovery finds none within `first_timeout_s`, an argument of the constructor.
         """
         if self._core.closed:
             return

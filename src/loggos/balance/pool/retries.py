@@ -89,10 +89,10 @@ class CallPlan:
 
 @dataclass(slots=True)
 class CallAttempt(Generic[T]):
-    """One attempt to send a request to one endpoint, with its result or error.
+    """The record of one attempt to send a load-balanced request to one endpoint, with its result or error.
 
-    With a result, `lease` still counts the request as in flight at the endpoint. With an error, the lease is closed. `rejected`
-    means that the pool refused the attempt before it was sent.
+    After a result, the request counts as load on that endpoint until `lease` is closed. After an error, `lease` is already
+    closed. `rejected` means that the load balancer refused to send the attempt.
     """
 
     lease: Lease
@@ -323,10 +323,10 @@ class AsyncCall(Generic[T]):
         return attempt
 
     async def _hedge(self) -> CallAttempt[T]:
-        """Make an attempt, and a concurrent second one if the first is slow.
+        """Send a request, and a second copy if it has not finished after the hedging delay and the hedging budget allows one.
 
-        Return the first whose result needs no retry, and cancel the other. If neither has such a result, return the more useful
-        one.
+        Return the first attempt whose result needs no retry, and cancel the other. If there is none, prefer an attempt that
+        returned a result to one that raised an error.
         """
         tasks: list[asyncio.Task[CallAttempt[T]]] = []
         best: CallAttempt[T] | None = None

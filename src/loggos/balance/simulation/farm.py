@@ -29,7 +29,7 @@ ChooserFactory: TypeAlias = Callable[[Dice], Policy | Chooser]
 
 
 class _Host:
-    """The runtime state of one simulated server."""
+    """The mutable state of one server during a load balancing simulation: its request queue, load meter and request count."""
 
     __slots__ = ("busy_before_s", "endpoint", "meter", "sent", "server", "station")
 

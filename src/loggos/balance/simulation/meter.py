@@ -25,7 +25,7 @@ class Meter(Protocol):
         ...
 
     def finished(self, ticket: Any, now_s: float) -> None:
-        """Record that a request has completed or failed."""
+        """Record that a request to a simulated server has completed or failed. `ticket` is what `started` returned for it."""
         ...
 
     def report(self, now_s: float) -> Report:

@@ -77,7 +77,8 @@ class FarmResult:
 
 @dataclass(frozen=True, slots=True)
 class LatencySummary:
-    """Mean, p50, p99 and p99.9 of the latency over independent runs."""
+    """A result that estimates the mean, p50, p99 and p99.9 of request latency over several runs of a load balancing simulation.
+    """
 
     mean: Estimate
     p50: Estimate

@@ -45,7 +45,7 @@ class FarmServer:
 
     @property
     def endpoint(self) -> Endpoint:
-        """The server as a balancer sees it."""
+        """The `Endpoint` (name, weight and zone) by which load balancers know this simulated server."""
         return Endpoint(self.name, self.weight, self.zone)
 
 

@@ -20,7 +20,7 @@ from loggos.fleet.scheduler.shapes import TaskShape
 
 
 class TaskEnd(NamedTuple):
-    """A running task that will have ended by `at_s`, and the resources that it frees."""
+    """A prediction that a running task ends by `at_s`, with its node and resources, used to find when a waiting job will fit."""
 
     at_s: float
     number: int  # of its node
@@ -46,10 +46,10 @@ class BackfillReservation:
         return shadow is None or end_s <= self.start_s or shadow.fits(shape, devices)
 
     def record_start(self, number: int, shape: TaskShape, devices: Devices, end_s: float) -> None:
-        """Record that a task was started on the node `number`, which may be reserved from a later time for a waiting job.
+        """Update this reservation of nodes for a waiting job, after a task of another job has started on the node `number`.
 
-        If the task's end `end_s` is after that time, its resources are subtracted from those that the waiting job will leave
-        free.
+        If that node is reserved and the task's end, `end_s`, is after the reservation begins, the task's resources (`shape` and
+        the GPUs `devices`) are subtracted from what other tasks may still use there.
         """
         shadow = self.shadows.get(number)
         if shadow is not None and end_s > self.start_s:
@@ -68,10 +68,10 @@ def expected_ends(fleet: Fleet, now_s: float) -> list[TaskEnd]:
 
 
 def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFilter | None) -> BackfillReservation | None:
-    """Reserve nodes for a pending job, at the earliest time when enough running tasks will have ended for it to fit.
+    """Return a reservation of nodes for the pending job `state`, from the earliest time at which it will fit on them.
 
-    `state` is the job, `ending` lists the expected task ends in order, and `accept` filters the nodes. Returns None if those ends
-    do not free enough resources.
+    `ending` lists when the running tasks will end, in order, and `accept` filters the nodes. Returns None if the job would not
+    fit even after all those tasks have ended.
     """
     wanted = state.batch_size()
     shape = state.shape
@@ -99,7 +99,10 @@ def reserve(fleet: Fleet, state: JobState, ending: list[TaskEnd], accept: NodeFi
 def fitting_slots(
     node_state: NodeState, free: FreeResources, shape: TaskShape, wanted: int, accept: NodeFilter | None
 ) -> list[Devices]:
-    """Fit up to `wanted` tasks with the requirements `shape` into a node's `free` resources, and return the GPUs of each."""
+    """Return one entry for each task with the requirements `shape` that fits in a node's `free` resources, up to `wanted`.
+
+    Each entry holds the GPUs that the task would take. The filter `accept`, if given, must allow each placement.
+    """
     slots: list[Devices] = []
     while len(slots) < wanted:
         devices = next((chosen for chosen in free.device_options(shape) if accept is None or accept(node_state, chosen)), None)
@@ -113,10 +116,10 @@ def fitting_slots(
 def _reserved_nodes(
     shadows: dict[int, FreeResources], fits: dict[int, list[Devices]], shape: TaskShape, wanted: int
 ) -> Iterator[tuple[int, FreeResources]]:
-    """Yield the nodes to reserve for `wanted` tasks, each with the resources that it has left after those tasks.
+    """Yield (node id, resources left over) for each node to reserve so that `wanted` tasks of a waiting job can start later.
 
-    `shadows` is each node's free resources at the reservation's start, and `fits` lists the tasks that fit there. Nodes that fit
-    the most tasks come first.
+    `shadows` holds the resources that each node will have free by then, `fits` the tasks that will fit on it, and `shape` the
+    requirements of one task. Nodes that fit the most tasks come first.
     """
     for number in sorted(fits, key=lambda number: (-len(fits[number]), number)):
         free = shadows[number]

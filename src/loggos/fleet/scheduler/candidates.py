@@ -22,9 +22,9 @@ NodeFilter = Callable[[NodeState, Devices], bool]  # a test beyond the shape: to
 
 
 class NodeChoice(NamedTuple):
-    """A node and GPUs on which a task could run, with their cost. Choices sort by lowest cost.
+    """A possible placement of a task: a node, GPUs on it, and a cost by which placements sort, cheapest first.
 
-    A choice is outdated once the node has changed, which `version` detects.
+    `version` is the node's change counter when the cost was computed, so that an outdated cost can be detected.
     """
 
     cost: float
@@ -48,12 +48,18 @@ class CandidateHeap:
         self._epoch = -1
 
     def best(self, accept: NodeFilter | None = None) -> tuple[NodeState, NodeChoice] | None:
-        """Return the lowest-cost node and GPUs for the task among those that the filter `accept` allows, or None."""
+        """Return the cheapest placement for a task, as (node, chosen GPUs and cost), or None if no node fits.
+
+        The cost comes from the scheduler's scoring function. Only placements that the filter `accept` allows are considered.
+        """
         found = self.ranked(1, accept)
         return found[0] if found else None
 
     def ranked(self, count: int, accept: NodeFilter | None = None) -> list[tuple[NodeState, NodeChoice]]:
-        """Return up to `count` placements for the task, on different nodes that the filter `accept` allows, lowest cost first."""
+        """Return the `count` cheapest placements for a task, or fewer, each on a different node, as (node, chosen GPUs and cost).
+
+        The cost comes from the scheduler's scoring function. Only placements that the filter `accept` allows are considered.
+        """
         self._refresh()
         heap = self._heap
         nodes = self.fleet.node_states
@@ -77,7 +83,7 @@ class CandidateHeap:
         return found
 
     def _best_accepted(self, node_state: NodeState, accept: NodeFilter) -> NodeChoice | None:
-        """Return the lowest-cost choice of GPUs on this node that the filter `accept` allows, or None."""
+        """Return the best-scoring choice of GPUs for a task on this node among those that the filter `accept` allows, or None."""
         options = [devices for devices in node_state.free.device_options(self.shape) if accept(node_state, devices)]
         return min((self._choice(node_state, devices) for devices in options), key=cost_of, default=None)
 
@@ -98,7 +104,10 @@ class CandidateHeap:
         self._epoch = fleet.epoch
 
     def _score_all_nodes(self) -> list[NodeChoice]:
-        """Return the best placement on each uncordoned node. Identical nodes with equal free resources are scored once."""
+        """Return a task's best-scoring placement on each node that fits it and is not cordoned.
+
+        To save time, identical nodes with equal free resources are scored only once.
+        """
         alike: dict[tuple[int, FreeResources], NodeChoice | None] = {}
         heap = []
         for node_state in self.fleet.nodes():

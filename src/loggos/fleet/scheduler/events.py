@@ -9,16 +9,16 @@ from loggos.fleet.scheduler.specs import Job, Node, TaskId
 
 @dataclass(frozen=True, slots=True)
 class NodeJoined:
-    """A node has joined or rejoined. It is an InputError if a node with this name is present."""
+    """An event that adds a node to the fleet. The scheduler raises InputError if it already has a node with this name."""
 
     node: Node
 
 
 @dataclass(frozen=True, slots=True)
 class NodeLeft:
-    """A node has left the fleet, so its tasks become pending.
+    """An event that removes a node from the fleet, so that its tasks wait to be scheduled again.
 
-    If that leaves a gang (tasks that must run together) with too few running tasks, its other tasks become pending too.
+    If that leaves a gang (tasks that must run together) with too few running tasks, its other tasks are stopped and wait too.
     """
 
     name: str
@@ -26,7 +26,10 @@ class NodeLeft:
 
 @dataclass(frozen=True, slots=True)
 class NodeOpened:
-    """A node was uncordoned (`open`) or cordoned. A cordoned node takes no new tasks, and rebalancing drains it."""
+    """An event that cordons a node or, if `open` is true, uncordons it. As in Kubernetes, a cordoned node gets no more tasks.
+
+    Rebalancing moves the running tasks off a cordoned node.
+    """
 
     name: str
     open: bool
@@ -34,21 +37,21 @@ class NodeOpened:
 
 @dataclass(frozen=True, slots=True)
 class JobSubmitted:
-    """A job was submitted. It is an InputError if a job with this name exists."""
+    """An event that gives the scheduler a job to place. The scheduler raises InputError if the job's name is taken."""
 
     job: Job
 
 
 @dataclass(frozen=True, slots=True)
 class JobWithdrawn:
-    """A job was cancelled, which stops its running tasks."""
+    """An event that cancels a job: the scheduler frees the resources of its running tasks, and forgets the job."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class TaskEnded:
-    """A task has succeeded or failed, and will not run again."""
+    """An event that reports that a task has succeeded or failed. The scheduler frees its resources and does not run it again."""
 
     task: TaskId
 

@@ -21,7 +21,10 @@ SHORTAGE_SUFFIX = " short"  # ends the name of a filter on a resource amount
 def explain_pending(
     fleet: Fleet, topology: Topology, state: JobState, reservation: BackfillReservation | None = None
 ) -> PendingReason:
-    """Return why no node can start the job's next task."""
+    """Return a `PendingReason` that explains why no node can start the next task of the job `state`, with a suggested fix.
+
+    It counts how many nodes fail each of the job's requirements, such as free memory or a label.
+    """
     nodes = list(fleet.nodes())
     if not nodes:
         return PendingReason("no node has joined", remedy="Add a node.")
@@ -71,9 +74,9 @@ def explain_quota(state: JobState, share: QueueShare) -> PendingReason:
 
 
 def failed_filters(fleet: Fleet, topology: Topology, state: JobState, node_state: NodeState) -> dict[str, int]:
-    """Return the requirements of the job's next task that a node does not meet, by description.
+    """Return the requirements of the job `state` that keep its next task off this node, as a dict keyed by their descriptions.
 
-    The value is the missing amount for a resource, and 0 for other requirements, such as a label.
+    Each value is the missing amount of a resource, or 0 for a requirement that is not an amount, such as a label.
     """
     node = node_state.node
     shape = state.shape

@@ -32,9 +32,9 @@ class QueueShare:
         self.used: dict[str, int] = {}
 
     def dominant_share(self, capacity: Mapping[str, int]) -> float:
-        """Return the largest fraction that the queue uses of any resource in `capacity`, divided by the queue's weight.
+        """Return the largest fraction that this job queue uses of any resource in `capacity`, divided by the queue's weight.
 
-        A resource that no node has counts as having a capacity of 1.
+        The scheduler serves the queue with the lowest value first. To avoid dividing by zero, a capacity of 0 counts as 1.
         """
         weight = self.queue.weight
         return max((used / (max(1, capacity.get(name, 0)) * weight) for name, used in self.used.items()), default=0.0)
@@ -100,9 +100,9 @@ class QueueTree:
 
     @staticmethod
     def within_guarantee(share: QueueShare, shape: TaskShape, times: int) -> bool:
-        """Return whether the queue `share` stays within its guaranteed resources after `times` more tasks that need `shape`.
+        """Return whether the job queue `share` stays within its guaranteed resources after `times` more tasks that need `shape`.
 
-        The result is False if such a task uses none of the guaranteed resources.
+        The result is False if such a task uses none of the guaranteed resources, because the guarantee then does not cover it.
         """
         quota = share.queue.guaranteed
         return any(name in quota for name, _ in shape.totals) and share.within(quota, shape, times)

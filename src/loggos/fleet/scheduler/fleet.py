@@ -41,7 +41,10 @@ class RunningTask(NamedTuple):
 
 
 class JobState:
-    """A job and the states of its tasks. `down` holds the tasks that are pending because they were interrupted."""
+    """The scheduler's record of one job: its specification, and which of its tasks are waiting or running.
+
+    `down` holds the waiting tasks that had been running and were interrupted, for example by preemption.
+    """
 
     __slots__ = ("_domain_counts", "arrival", "down", "job", "pending", "running", "shape")
 
@@ -62,7 +65,7 @@ class JobState:
     def disruptions_allowed(self) -> int:
         """Return how many more of the job's tasks may be preempted or moved, like Kubernetes's pod disruption budget.
 
-        For a gang (tasks that must run together), that is all or none.
+        If the job's tasks must run together (gang scheduling), the result is either all running tasks or 0.
         """
         if self.job.disruptions is None:
             return len(self.running)
@@ -75,7 +78,10 @@ class JobState:
         return min(self.job.gang, len(self.running) + len(self.pending))
 
     def batch_size(self) -> int:
-        """Return how many of the job's tasks must be placed at once: 1, or as many as its gang (all-or-nothing group) lacks."""
+        """Return how many of the job's waiting tasks must start together or not at all.
+
+        That is 1, unless the job is gang-scheduled and needs several more tasks to reach its minimum number of running tasks.
+        """
         return max(1, self.gang_size() - len(self.running))
 
     def domain_counts(self, key: str) -> dict[str, int]:
@@ -168,12 +174,15 @@ class Fleet:
 
     @property
     def cursor(self) -> int:
-        """The current position in the history of node changes. Pass it to `changes_since` later to learn which nodes changed."""
+        """The number of changes to nodes so far. Pass it to `changes_since` later, to learn which nodes changed in between."""
         return self._discarded_changes + len(self._changes)
 
     # --- events ----------------------------------------------------------------------------------------------------------
     def apply(self, event: events.Event) -> None:
-        """Apply an event. Raises InputError, and changes nothing, if it is invalid, as with an unknown name."""
+        """Update the scheduler's nodes and jobs with an event, such as a node joining or a task ending.
+
+        Raises InputError, and changes nothing, if the event is invalid, for example if it names an unknown node.
+        """
         match event:
             case events.NodeJoined():
                 self._join(event.node)
@@ -332,9 +341,9 @@ class Fleet:
         return self._kinds.setdefault(alike, len(self._kinds))
 
     def _index(self, name: str) -> int:
-        """Return the position of a resource, such as "cpu_milli", in the tuples of amounts.
+        """Return the position of the resource `name`, such as "cpu_milli", in the tuples that hold each node's resource amounts.
 
-        An unknown resource is added, with a capacity of 0 on all nodes.
+        A resource that has not been seen before is appended to those tuples, with a capacity of 0 on all nodes.
         """
         index = self.resources.get(name)
         if index is None:

@@ -11,7 +11,7 @@ from loggos.fleet.scheduler.specs import TaskId
 
 
 class UndoEntry(NamedTuple):
-    """One tentative start or eviction of a task, with what is needed to undo it."""
+    """A record for undoing one tentative start or eviction of a task, in case tasks that must start together do not all fit."""
 
     task: TaskId
     stopped: RunningTask | None  # the previous placement, if the change was an eviction
@@ -19,9 +19,9 @@ class UndoEntry(NamedTuple):
 
 
 class GangTrial:
-    """Tentative starts and evictions of tasks, which can be rolled back together if a group of tasks does not fit as a whole.
+    """A transaction of task starts and evictions, which is rolled back if tasks that must start together (a gang) do not all fit.
 
-    The caller appends the plan's entry for each of them to `decisions`.
+    `decisions` collects the matching scheduling decisions, which the caller appends.
     """
 
     def __init__(self, fleet: Fleet) -> None:
@@ -31,17 +31,17 @@ class GangTrial:
         self._freed = fleet.freed
 
     def place(self, task: TaskId, node_state: NodeState, devices: Devices, now_s: float) -> None:
-        """Tentatively start a task."""
+        """Start a task on a node and its GPUs `devices` in the scheduler's state, so that `undo` can still revert it."""
         self._undo_log.append(UndoEntry(task, None, task.number in self.fleet.jobs[task.job].down))
         self.fleet.place(task, node_state, devices, now_s)
 
     def evict(self, task: TaskId) -> None:
-        """Tentatively evict a task."""
+        """Stop a running task in the scheduler's state to free its resources, so that `undo` can still revert it."""
         self._undo_log.append(UndoEntry(task, self.fleet.jobs[task.job].running[task.number], False))
         self.fleet.evict(task)
 
     def undo(self) -> None:
-        """Roll back all tentative starts and evictions, and discard the plan entries that were collected for them."""
+        """Revert every task start and eviction made through this object, and discard their scheduling decisions."""
         for task, stopped, was_down in reversed(self._undo_log):
             if stopped is None:
                 self.fleet.evict(task, undo=True)

@@ -93,9 +93,9 @@ class Reserved:
 
 
 class FilterFailure(NamedTuple):
-    """One requirement of a pending job (`test`), and the number of `nodes` that do not meet it.
+    """Part of the explanation of why a job is pending: one of its requirements (`test`), and how many `nodes` do not meet it.
 
-    `only` counts the nodes that meet every other requirement. If the requirement is an amount of a resource, `node` is the node
+    `only` counts the nodes that fail this requirement alone. If the requirement is an amount of a resource, `node` is the node
     that comes closest, and `least_short` is the amount that it lacks.
     """
 
@@ -129,10 +129,10 @@ class PendingReason:
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """A job with `tasks` pending tasks.
+    """An entry in the scheduler's output for a job of which `tasks` tasks could not be started.
 
-    `why` is set only in the plan of the scheduler step in which the job starts to wait, and only if the policy enables
-    explanations. Later, call `Scheduler.why_pending`.
+    `why` explains the wait, if explanations are enabled. It is set only the first time that the job is listed as waiting; later,
+    call `Scheduler.why_pending`.
     """
 
     job: str
@@ -148,7 +148,10 @@ Decision = Placed | Evicted | Moved
 
 @dataclass(frozen=True, slots=True)
 class SchedulingPlan:
-    """The result of one scheduler step: the decisions in order, the jobs that stay pending, and the nodes reserved for one."""
+    """The scheduler's output: which tasks to start, evict or move, in order, and which jobs are still waiting.
+
+    `reserved` names the nodes that are held for the first job that did not fit, if any.
+    """
 
     decisions: tuple[Decision, ...]
     pending: tuple[Pending, ...] = ()

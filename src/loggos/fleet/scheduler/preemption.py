@@ -60,7 +60,7 @@ class EvictableNodes:
         self._cursor = -1
 
     def nodes(self) -> list[NodeState]:
-        """Return the nodes on which preempting lower-priority tasks could make the task fit, ordered by node id."""
+        """Return the nodes where a waiting task would fit if all preemptible tasks of lower priority were evicted, by node id."""
         changed = self.fleet.changes_since(self._cursor)
         if changed is None:
             self._eligible.clear()
@@ -137,9 +137,9 @@ def _permitted(fleet: Fleet, state: JobState, units: Sequence[EvictionUnit]) -> 
 
 
 def _keeps_guarantees(fleet: Fleet, state: JobState, lost: dict[str, int]) -> bool:
-    """Return whether evicting these numbers of tasks, by job, takes no usage that another queue's guarantee protects.
+    """Return whether the job `state` may preempt tasks without taking resources that are guaranteed to another job queue.
 
-    Several victims may share a queue, so each is checked against the usage that the earlier ones leave.
+    `lost` maps the name of each affected job to the number of tasks that it would lose.
     """
     victims = [(fleet.jobs[name], count) for name, count in lost.items() if fleet.jobs[name].job.queue != state.job.queue]
     deducted = []
@@ -164,18 +164,18 @@ def _free_after_eviction(fleet: Fleet, node_state: NodeState, units: Sequence[Ev
 def _fits(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None
 ) -> Devices | None:
-    """Return the GPUs on which the job's next task fits on this node after the tasks in `units` are evicted.
+    """Return the GPUs on which a task of the job `state` would fit on this node if the tasks in `units` were evicted.
 
-    Returns () if it fits and needs no GPU, and None if it does not fit.
+    Returns () if it would fit and needs no GPU, and None if it would not fit or the filter `accept` forbids the placement.
     """
     options = _free_after_eviction(fleet, node_state, units).device_options(state.shape)
     return next((devices for devices in options if accept is None or accept(node_state, devices)), None)
 
 
 def _victims_lower_bound(fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit]) -> int:
-    """Return a lower bound on the number of tasks to preempt on this node so that the job's next task fits.
+    """Return a lower bound on how many of the tasks in `units` must be preempted for a task of the job `state` to fit this node.
 
-    For each resource, it counts how many of the largest users among `units` must go to cover the shortage.
+    For each resource that the node lacks, it counts how many of that resource's largest users would have to be evicted.
     """
     fewest = min(unit.size for unit in units)
     tasks = [task for unit in units for task in unit.on_node]
@@ -216,10 +216,10 @@ def _smallest_victim_set(
 def _greedy(
     fleet: Fleet, state: JobState, node_state: NodeState, units: Sequence[EvictionUnit], accept: NodeFilter | None, at_most: int
 ) -> Victims | None:
-    """Choose tasks to preempt greedily, when there are too many combinations to try. Return None if it takes over `at_most`.
+    """Return tasks among `units` to preempt so that a task of the job `state` fits on this node, chosen greedily.
 
-    Victims are added from the lowest priority up until the job's next task fits. Then the unnecessary ones are spared, highest
-    priority first.
+    This is used when there are too many combinations to try. Tasks are added from the lowest priority up, and then the
+    unnecessary ones are spared. Returns None if it finds no set of at most `at_most` tasks.
     """
     chosen: list[EvictionUnit] = []
     for unit in sorted(units, key=lambda unit: (unit.priority, unit.size, unit.newest)):

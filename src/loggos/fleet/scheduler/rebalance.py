@@ -23,9 +23,10 @@ from loggos.fleet.scheduler.topology import Topology
 
 
 class MoveCandidate(NamedTuple):
-    """A task that rebalancing could move. Tasks on cordoned nodes sort first, then those whose departure helps their node most.
+    """A sortable record of a running task that rebalancing could move to another node.
 
-    `relief` is the change in the node's cost under the scoring function if the task leaves, so lower is more urgent.
+    Tasks on cordoned nodes sort first. The rest of the order is by `relief`, the change in the scoring function's rating of the
+    task's node if the task leaves, where lower is better.
     """
 
     is_node_open: bool

@@ -167,7 +167,7 @@ class SchedulingRound:
         self._explained: dict[str, None] = {}
 
     def run(self) -> SchedulingPlan:
-        """Schedule all pending jobs that can start, and return the plan."""
+        """Try each waiting job in turn, and return the resulting task starts and evictions, with the jobs that still wait."""
         while (state := self.order.next()) is not None:
             if self._schedule(state):
                 self.order.served(state)
@@ -197,7 +197,10 @@ class SchedulingRound:
 
     # --- placement --------------------------------------------------------------------------------------------------------------
     def _place(self, state: JobState, trial: GangTrial) -> bool:
-        """Tentatively place the job's next task on the lowest-cost node. Return False if no node fits."""
+        """Start one waiting task of the job `state` on the best-scoring node, and return False if no node fits.
+
+        The start is recorded in `trial`, so that it can be undone if other tasks that must start with it do not fit.
+        """
         accept = self._accept(state)
         if accept is None and self.cache.is_unschedulable(self.fleet, state.shape):
             return False
@@ -218,9 +221,9 @@ class SchedulingRound:
         trial.decisions.append(Placed(task, placement, self.score.name, choice.cost, others))
 
     def _accept(self, state: JobState) -> NodeFilter | None:
-        """Return a filter for the nodes that the job's affinity and spread rules, and another job's reservation, allow it to use.
+        """Return a predicate on (node, GPUs) for where the job `state` may place a task, or None if nothing restricts it.
 
-        Returns None if nothing restricts the job.
+        It enforces the job's affinity and spread rules, and protects the nodes that are reserved for another waiting job.
         """
         topology = self.topology.accept(state)
         reservation = self.reservation

@@ -111,7 +111,10 @@ class Scheduler:
         self._weights[shape] = self._weights.get(shape, 0) + job.count
 
     def _relearn(self) -> None:
-        """If the scoring function depends on the mix of submitted tasks, rebuild it whenever their number has doubled."""
+        """Rebuild the function that scores nodes, so that it reflects the mix of tasks submitted so far.
+
+        This is done only if that function learns from submitted tasks, and their number has doubled since it was last built.
+        """
         if (
             self.policy.score in scores.WORKLOAD_SCORES
             and not self.policy.workload

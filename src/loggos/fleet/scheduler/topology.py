@@ -20,7 +20,7 @@ Rule = Affinity | Spread
 
 
 class Topology:
-    """Evaluates the affinity, anti-affinity and spread rules of jobs. It caches which zones or racks a task may use."""
+    """A scheduler component that checks on which nodes a job's affinity, anti-affinity and spread rules let it place a task."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet

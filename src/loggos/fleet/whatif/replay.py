@@ -128,7 +128,10 @@ def _one_pass(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> Repl
 
 
 def _with_departures(trace: Trace, scheduler: Scheduler, sampler: UsageSampler) -> ReplayOutcome:
-    """Replay a trace in which pods end after their recorded durations. At equal times, ends are applied before arrivals."""
+    """Replay `trace` through `scheduler`, ending each pod after its recorded duration, and return utilization and waiting times.
+
+    At equal times, pods end before others arrive, so that the arriving pods can use the freed resources.
+    """
     arrivals = sorted(range(len(trace.pods)), key=lambda number: (trace.pods[number].created_s, number))
     numbers = {pod.job.name: number for number, pod in enumerate(trace.pods)}
     ends: list[tuple[float, int]] = []

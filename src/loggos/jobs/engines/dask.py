@@ -95,17 +95,18 @@ def _preferring(workers: list[str]) -> dict[str, Any]:
 def _preferred_workers(task: TaskAttempt, hosts: dict[str, str]) -> list[str]:
     """Return the Dask workers that run on a host that stores the map task's input block. `hosts` maps each worker to its host.
 
-    If all workers qualify, none is returned, because Dask holds back a task until a worker is free only if it has no preference.
+    If all workers qualify, the list is empty. A preference would gain nothing, and would make Dask assign the task immediately
+    instead of waiting for a free worker.
     """
     near = [worker for worker, host in hosts.items() if host in task.hosts]
     return near if len(near) < len(hosts) else []
 
 
 def _submit_step(client: Any, whole: TaskAttempt) -> Any:
-    """Submit all map and reduce tasks of the step that `whole` describes to Dask, and return the future of their result.
+    """Submit all tasks of one map-reduce step, described by `whole`, to Dask, and return a future for their combined result.
 
-    Mappers are submitted separately, because a data frame's graph loses their placement. The graph has a higher priority and
-    holds the only references to them, so each mapper's output is shuffled and freed before many more mappers run.
+    Mappers are submitted one by one, so that each can prefer the hosts that store its input. The shuffle and the reducers have a
+    higher priority, so that map output is consumed before it piles up in memory.
     """
     hosts = {worker: get_address_host(worker) for worker in client.nthreads()}
     maps = [
@@ -152,9 +153,9 @@ class DaskEngine(Engine):
             ) from None
 
     def free(self) -> list[FreeSlot]:
-        """Return one task slot per free Dask worker thread.
+        """Return one (worker address, its host) entry for each Dask worker thread that is free to run a task.
 
-        If Dask's scheduler was lost, reconnect once no attempt is pending.
+        If the connection to Dask's scheduler is lost, return an empty list, and reconnect once no task attempt is outstanding.
         """
         with suppress(*_LOST):
             if self._client.status == "running":

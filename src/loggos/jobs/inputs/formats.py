@@ -107,9 +107,9 @@ class InputReader:
         return records is not self._last_valid_block and BadRecord in map(type, records)
 
     def blocks(self, input_range: InputRange) -> Iterator[bytes]:
-        """Yield the input in chunks of unparsed bytes that end at record boundaries.
+        """Yield `input_range`, a part of a file or topic, in chunks of unparsed bytes that end at record boundaries.
 
-        Raises JobError unless the records are lines or have a fixed size.
+        For a file, raises JobError unless its records are lines or have a fixed size.
         """
         if topics.is_topic(input_range.url):
             return (b"\n".join([*values, b""]) for values in topics.values(input_range))
@@ -167,7 +167,7 @@ def _read(input_range: InputRange, start: int, end: int) -> bytes:
 
 
 def slices(table: Any) -> Iterator[Any]:
-    """Cut an Arrow table or batch into pieces that are small enough to be turned into Python objects."""
+    """Yield slices of an Arrow table or batch of up to about 1 MiB each, to be converted to Python objects one at a time."""
     step = max(1, min(BLOCK_ROWS, BLOCK_BYTES * len(table) // max(table.nbytes, 1)))
     return (table.slice(at, step) for at in range(0, len(table), step))
 
@@ -188,7 +188,7 @@ def _with_partition_columns(batch: Any, input_range: InputRange) -> Any:
 def _parquet(input_range: InputRange) -> Iterator[Any]:
     """Yield the Arrow batches of the Parquet row groups that belong to a byte range of a file.
 
-    A row group's offset is estimated as if all row groups of the file had the same size.
+    Row groups are assigned to ranges as if they all had the same size, which gives each to exactly one range.
     """
     invalid = arrow().ArrowInvalid
     from pyarrow.parquet import ParquetFile

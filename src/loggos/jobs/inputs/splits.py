@@ -53,11 +53,10 @@ def _ancestors(path: str) -> list[str]:
 
 
 def _pin_snapshot(fs: Any, path: str, job: str) -> str:
-    """Take a snapshot, named after the job, of the nearest snapshottable directory that contains the input `path`.
+    """Snapshot a job's input `path` so that it cannot change while the job runs, and return the path inside that snapshot.
 
-    Return the corresponding path inside the snapshot.
-
-    If no such directory exists, the input's own directory is made snapshottable.
+    As in HDFS, the snapshot is of the nearest snapshottable directory above the input. If there is none, the input's own
+    directory is made snapshottable. The snapshot is named `job`.
     """
     if not has_protocol(fs, "loggos"):
         raise JobError(
@@ -171,10 +170,9 @@ def group_into_splits(ranges: Iterable[InputRange], split_bytes: int) -> list[Sp
 
 
 def _partitions(spec: JobSpec, files: list[_File]) -> list[tuple[PartitionColumn, ...]]:
-    """Return each file's Hive partition columns.
+    """Return the Hive partition columns of each of a job's input `files`, parsed from directory names such as year=2025.
 
-    As in pyarrow and Spark, only directory names below the input path are parsed. With several inputs, that is their common
-    parent.
+    As in pyarrow and Spark, only directories below the job's input path count, or below the common parent of several inputs.
     """
     root = posixpath.commonprefix([_fixed_part(*resolve_url(url)).rstrip("/").split("/") for url in spec.inputs])
     paths = [file.info["name"].replace(f"/.snapshot/{spec.id}", "").split("/") for file in files]

@@ -23,7 +23,10 @@ def is_topic(url: str) -> bool:
 
 @contextmanager
 def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
-    """Yield a consumer and the confluent_kafka module. Kafka's errors become InputError."""
+    """Open a Kafka consumer for the brokers in `url`, as a context manager that yields it and the confluent_kafka module.
+
+    A Kafka error inside the block is raised as InputError.
+    """
     try:
         import confluent_kafka as kafka
     except ImportError:
@@ -42,7 +45,10 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
 
 
 def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
-    """Divide each partition into offset ranges of about `split_bytes`, assuming TOPIC_RECORD_BYTES per record."""
+    """Yield the offset ranges into which the Kafka topic at `url` is divided for map tasks, each of about `split_bytes`.
+
+    The size is an estimate that assumes TOPIC_RECORD_BYTES per record.
+    """
     topic = urlsplit(url).path.strip("/")
     options = dict(parse_qsl(urlsplit(url).query))
     if not all(name in ("from", "to", "partition") and value.isdecimal() for name, value in options.items()):

@@ -33,13 +33,14 @@ _READ_BATCH_MAX: Final = 500  # reads in flight
 
 
 class LedgerAccessError(JobError):
-    """The user has no grant for the znodes of jobs, or the job belongs to another user."""
+    """The exception for denied access to the znodes that store a job's progress, such as those of another user's job."""
 
 
 class ClusterBackend:
-    """A LedgerBackend on znodes. Requests are retried for CLUSTER_TIMEOUT_S, and then raise JobError.
+    """A store that keeps the progress logs of jobs in ZooKeeper znodes, so that a stopped job can be resumed.
 
-    With a `profile`, or one that $LOGGOS_PROFILE names, it uses TLS and signs in.
+    A request is retried for CLUSTER_TIMEOUT_S seconds, and then raises JobError. `profile`, or else $LOGGOS_PROFILE, supplies the
+    TLS settings and credentials for a secured cluster.
     """
 
     def __init__(self, cluster: str, connect_s: float = 10, profile: Profile | Path | str | None = None) -> None:

@@ -27,9 +27,9 @@ class _Entry(msgspec.Struct, frozen=True, tag=True):
 
 
 class JobClaimed(_Entry, frozen=True, tag="Claimed"):
-    """Records that the process `by` has started or resumed the job.
+    """An entry of a job's progress log: the process `by` has started or resumed the job.
 
-    Any process that ran it earlier stops on reading this entry.
+    It fences any process that ran the job earlier, which stops on reading this entry.
     """
 
     spec: JobSpec
@@ -39,9 +39,9 @@ class JobClaimed(_Entry, frozen=True, tag="Claimed"):
 
 
 class StepPlanned(_Entry, frozen=True, tag="Planned"):
-    """Records that the input splits and the number of reducers of a map-reduce step are fixed.
+    """An entry of a job's progress log that fixes the input splits and the number of reducers of one map-reduce step.
 
-    `file` names the file in the job's working directory that holds them, as a StepPlan.
+    They are stored in `file` in the job's working directory, so that a resumed job uses the same ones.
     """
 
     step: int
@@ -52,33 +52,36 @@ class StepPlanned(_Entry, frozen=True, tag="Planned"):
 
 
 class AttemptStarted(_Entry, frozen=True, tag="Began"):
-    """An attempt at a task has started."""
+    """An entry of a job's progress log: an attempt at the map or reduce task `task` has started on `worker`."""
 
     task: str
     worker: str
 
 
 class TaskCommitted(_Entry, frozen=True, tag="Committed"):
-    """Records that an attempt at a task has succeeded and that its output is durable. `done` is the attempt's result."""
+    """An entry of a job's progress log: a task has succeeded and its output is durable, so a resumed job need not repeat it.
+
+    `done` holds the task's counters and output files.
+    """
 
     task: str
     done: AttemptResult
 
 
 class AttemptFailed(_Entry, frozen=True, tag="Failed"):
-    """Records that an attempt at a task has failed, and why."""
+    """An entry of a job's progress log: an attempt at a map or reduce task has failed, for the reason in `failure`."""
 
     failure: AttemptFailure
 
 
 class MapOutputLost(_Entry, frozen=True, tag="Lost"):
-    """Records that a map task's output is unreadable, so that `tasks` count as uncommitted and must run again."""
+    """An entry of a job's progress log: a map task's output is unreadable, so the finished `tasks` must run again."""
 
     tasks: tuple[str, ...]
 
 
 class StatusChanged(_Entry, frozen=True, tag="Became"):
-    """The job's status has changed."""
+    """An entry of a job's progress log: the job has changed to `status`, such as failed or succeeded, for the reason `why`."""
 
     status: JobStatus
     at_ms: int

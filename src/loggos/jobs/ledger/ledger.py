@@ -81,10 +81,12 @@ def signing_key() -> bytes:
 
 
 class Ledger:
-    """The durable progress log of one job, and in `state` the job state that its entries produce.
+    """Reads and appends to the durable log of one job's progress, from which a stopped job is resumed.
 
-    With `is_trusted`, an entry with another user's signature raises JobError, unless the entry kills the job. Without it,
-    signatures are not checked, so the state must only be displayed. `on_entry` is called for each entry that this object appends.
+    `state` is the result of replaying that log, and `on_entry` is called for each entry that this object appends.
+
+    Entries are signed, because they determine which code runs. With `is_trusted`, one that another user signed raises JobError,
+    unless it only kills the job. Without `is_trusted`, signatures are not checked, so `state` must only be displayed.
     """
 
     STATE: ClassVar[type[JobState]] = JobState

@@ -19,9 +19,9 @@ _KEYS: Final = ("string", "large_string", "binary", "large_binary", "integer", "
 
 
 def normalize(table: Any) -> Any:
-    """Return a mapper's two-column Arrow table with the column names "key" and "value".
+    """Return a mapper's two-column Arrow table in the form that combining needs: plain columns named "key" and "value".
 
-    Dictionary encoding is removed, and so are the rows whose value is null.
+    Dictionary encoding is removed. Rows whose value is null are dropped, as in SQL's sum, min and max.
     """
     pa = arrow()
     columns = [each.cast(each.type.value_type) if pa.types.is_dictionary(each.type) else each for each in table.columns]

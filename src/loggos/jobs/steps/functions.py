@@ -77,9 +77,10 @@ def _is_table(given: object) -> bool:
 
 
 def _items(given: Any) -> Any:
-    """Convert the return value of a user's map or reduce function to an iterable of records.
+    """Convert what a user's map or reduce function returned to an iterable of records, or leave it if it is an Arrow table.
 
-    An Arrow table is returned unchanged.
+    A dict gives its items, and None gives no records. A string or tuple raises JobError, because it is probably meant as one
+    record.
     """
     if type(given) in (GeneratorType, list) or _is_table(given):
         return given
@@ -149,9 +150,9 @@ class _FunctionTask:
                 yield from reader.records(input_range)
 
     def _separate_tables(self, given: Iterator[Any], tables: list[Any]) -> Iterator[Any]:
-        """Yield the results of a mapper, except for Arrow tables of keys and values, which are appended to `tables`.
+        """Yield a mapper's outputs `given`, but append Arrow tables to `tables`, so that they can be combined in Arrow form.
 
-        That lets them be combined without conversion to Python objects. In a map-only job, a table's rows are yielded instead.
+        A step without reducers combines nothing, so there the rows of each table are yielded.
         """
         for each in given:
             if not _is_table(each):
@@ -190,10 +191,9 @@ class _FunctionTask:
             self._flush()
 
     def _call_on_each(self, function: Callable[[Any], Any], records: list[Any]) -> Iterator[Any]:
-        """Return an iterator over the results of a user's map or reduce function for each of `records`.
+        """Return an iterator over the results of calling a user's map or reduce `function` on each of `records`.
 
-        An error report must name the record being processed. That record is derived from the position of the list iterator, so
-        tracking it costs nothing until it is needed.
+        It also keeps track of which record is being processed, so that an error report can name it.
         """
         attempt = self._attempt
         left = iter(records)

@@ -140,9 +140,9 @@ class RecordOrder:
 
 
 def _sorted_rows(data: bytes, width: int, are_lines: bool) -> bytes | None:
-    """Sort equally long records with numpy, first by their leading 8 bytes and then in full where those tie.
+    """Sort the concatenated records of `width` bytes each in `data` with numpy, and return them concatenated.
 
-    Returns None if the records are lines of different lengths.
+    If `are_lines` is true and the lines turn out not to be all `width` bytes long, return None.
     """
     import numpy as np
 

@@ -131,10 +131,7 @@ def _in_order(held: dict[Any, Any], chunk_keys: int) -> Iterator[Columns]:
 
 
 def _size_of_keys(block: dict[Any, Any], count: int) -> int:
-    """Return the approximate memory, in bytes, of the `count` keys that were added last to the dict `block`.
-
-    Joining the keys is the quickest way to check that all are strings and to measure them.
-    """
+    """Return the approximate memory, in bytes, of the `count` keys that were added last to `block`, a dict of map output."""
     keys = list(islice(reversed(block), count))
     try:
         return TEXT_BYTES * count + len("".join(keys))
@@ -282,10 +279,7 @@ class MapOutputCollector:
         self._held_bytes = 0
 
     def _write(self, slices: Iterable[Columns]) -> None:
-        """Partition sorted map output among the reducers, pickle it, and write it. `slices` yields (keys, values) lists.
-
-        Each slice is processed completely while it is in the CPU cache.
-        """
+        """Partition sorted map output among the reducers, pickle it, and write it. `slices` yields (keys, values) lists."""
         count = self._attempt.task.plan.reducers
         runs = defaultdict[int, list[bytes]](list)
         waiting = dict[int, Columns]()
@@ -345,7 +339,10 @@ class HotKeys:
         self._most = BLOCK_BYTES
 
     def observe(self, keys: list[Any], values: list[list[Any]]) -> None:
-        """Update the estimated size of the key with the most values in a chunk of map output that the reducer has just read."""
+        """Update the estimated data size of the most frequent key in a chunk of a reducer's input, to detect skew.
+
+        `values[i]` lists the values of `keys[i]`. If the reducer runs out of memory, its error names the largest key found.
+        """
         counts = list(map(len, values))
         place = counts.index(max(counts))
         key = keys[place]
@@ -369,7 +366,7 @@ class HotKeys:
             self.reset()
 
     def reset(self) -> None:
-        """Forget which of a reducer's keys has the most data, so that a report of the task's crash does not blame that key."""
+        """Forget which key of a reduce task has the most data, so that a later crash of the task is not blamed on that key."""
         self._attempt.hot_key = ""
         self._most = BLOCK_BYTES
 

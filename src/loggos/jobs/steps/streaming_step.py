@@ -177,7 +177,7 @@ def _install_side_file(path: Path, content: bytes, is_archive: bool) -> None:
 
 
 class _CommandFailed(JobError):
-    """A command exited with a non-zero status."""
+    """The exception for a Hadoop Streaming mapper, combiner or reducer command that exited with a non-zero status."""
 
 
 class _CommandRunner:
@@ -212,10 +212,10 @@ class _CommandRunner:
             raise JobError(f"`{command}` cannot be started: {error.strerror}; {advice}") from None
 
     def run_mapper(self, blocks: Iterable[bytes]) -> Iterator[bytes]:
-        """Pipe chunks of input lines through the mapper command, and yield its output.
+        """Pipe chunks of input lines through a Hadoop Streaming mapper command, and yield its output.
 
-        A command reads ahead, so the line on which it failed is unknown. When a failed task is retried and the command fails
-        again, that line is found by running the command on halves of its most recent input.
+        If the command fails in a retry of a failed task, its most recent input is bisected by running it again, to find the line
+        that causes the failure. FatalRecordError is raised if one is found.
         """
         fed = deque[list[tuple[int, bytes]]](maxlen=_LAST_BLOCKS)
         try:
@@ -233,9 +233,9 @@ class _CommandRunner:
             raise FatalRecordError(str(ended)) from None
 
     def _track_lines(self, blocks: Iterable[bytes], fed: deque[list[tuple[int, bytes]]]) -> Iterator[bytes]:
-        """Yield chunks of input without the lines that crashed earlier attempts.
+        """Yield the chunks of a mapper command's input, `blocks`, skipping the lines that crashed earlier attempts at the task.
 
-        Each chunk's (line number, line) pairs are appended to `fed`, so that the line that causes a failure can be found.
+        Each chunk's (line number, line) pairs are also appended to `fed`, so that they can be searched if the command fails.
         """
         attempt = self._attempt
         fatal_records = {failure.number: failure for failure in self._attempt.task.fatal_records}

@@ -22,7 +22,10 @@ class FirstFit(Score):
 
 
 class BestFit(Score):
-    """Prefers the node with the least free resources after the placement. Each resource is divided by its largest capacity."""
+    """A scoring function that packs tasks tightly: it prefers the node with the least free resources after a task is placed.
+
+    To make resources comparable, each is measured as a fraction of its largest capacity on any node.
+    """
 
     name = "best_fit"
 
@@ -34,7 +37,7 @@ class BestFit(Score):
 
 
 class WorstFit(BestFit):
-    """Prefers the node with the most free resources after the placement."""
+    """A scoring function that spreads tasks out: it prefers the node with the most free resources after a task is placed."""
 
     name = "worst_fit"
 
@@ -44,12 +47,15 @@ class WorstFit(BestFit):
 
 
 class Spread(Potential):
-    """Minimizes the sum of squared utilizations, which spreads load by node size and balances each node's resources."""
+    """A scoring function that spreads tasks over nodes by their size, by minimizing the sum of squared resource utilizations."""
 
     name = "spread"
 
     def potential(self, bin_: NodeState, free: FreeResources) -> float:
-        """Return the sum of the squared utilizations of the node `bin_` if `free` were its free resources. GPUs count as one."""
+        """Return the sum of the squared utilizations of each resource of the node `bin_`, if `free` were its free resources.
+
+        Lower is better. All GPUs of the node together weigh as much as one other resource, such as memory.
+        """
         used = sum(
             ((whole - left) / whole) ** 2 for whole, left in zip(bin_.capacity.amounts, free.amounts, strict=True) if whole
         )
@@ -57,12 +63,18 @@ class Spread(Potential):
 
 
 class DotProduct(Score):
-    """Prefers the node whose free resources have the largest dot product with the request, which avoids lopsided leftovers."""
+    """A scoring function that prefers the node whose free resources have the largest dot product with a task's request.
+
+    A task that needs much of one resource thus goes to a node that has much of it free.
+    """
 
     name = "dot_product"
 
     def cost(self, bin_: NodeState, shape: TaskShape, devices: Devices) -> float:
-        """Return the negated dot product of the task's request and the node's free resources, both normalized."""
+        """Return the negated dot product of a task's resource request `shape` and the free resources of the node `bin_`.
+
+        Each resource is divided by its largest capacity on any node. The node with the lowest result gets the task.
+        """
         amounts, gpus = bin_.free
         product = sum(amounts[index] * amount / self.scale[index] ** 2 for index, amount in shape.needs)
         taken = len(devices) * shape.gpu_milli

@@ -33,7 +33,7 @@ class Class(NamedTuple):
 
 
 class Slots(NamedTuple):
-    """For one size of GPU request: how many such tasks fit on a node's free GPUs, and how many thousandths they can use."""
+    """The result of fitting equal GPU requests on a node: how many fit, and the free capacity usable by them, in 1/1000 GPUs."""
 
     tasks: int
     usable_milli: int
@@ -61,7 +61,10 @@ class Fragmentation(Potential):
         self._slots: dict[tuple[Demand, Devices], Slots] = {}
 
     def potential(self, bin_: NodeState, free: FreeResources) -> float:
-        """Return the negated GPU capacity, in thousandths, that typical tasks could use if the node `bin_` had `free` left."""
+        """Rate the node `bin_` as if `free` were its free resources: the more GPU capacity stays usable, the lower and better.
+
+        The result is minus the capacity, in thousandths of a GPU, that a task of the expected workload could use on average.
+        """
         if not free.devices:
             return 0.0
         key = (bin_.kind, free.amounts, tuple(sorted(free.devices)))
@@ -116,7 +119,10 @@ class Fragmentation(Potential):
 
 
 class FragmentationGradient(Fragmentation):
-    """Fragmentation gradient descent: prefers the placement that adds the least GPU capacity that typical tasks cannot use."""
+    """A scoring function that places a task where it strands the least GPU capacity in pieces that typical tasks cannot use.
+
+    The method is known as fragmentation gradient descent.
+    """
 
     name = "fgd"
     usable_weight = 1.0
@@ -127,7 +133,10 @@ class FragmentationGradient(Fragmentation):
 
 
 class Fill(Fragmentation):
-    """Prefers the placement that least reduces the GPU capacity that typical tasks would take if they filled the node."""
+    """A scoring function that rates a node by how much GPU capacity typical tasks would use if they were added until it is full.
+
+    A task is placed where it lowers that amount the least.
+    """
 
     name = "fill"
     fill_weight = 1.0
