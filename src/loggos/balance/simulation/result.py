@@ -77,8 +77,7 @@ class FarmResult:
 
 @dataclass(frozen=True, slots=True)
 class LatencySummary:
-    """A result that estimates the mean, p50, p99 and p99.9 of request latency over several runs of a load balancing simulation.
-    """
+    """A result that estimates the mean, p50, p99 and p99.9 of latency over several runs of a load balancing simulation."""
 
     mean: Estimate
     p50: Estimate
