@@ -6,7 +6,7 @@ It adds the commands of the guided tour, the benchmarks and the simulator to tho
 
 from __future__ import annotations
 
-from loggos.cli.entry import Command, prepare_process
+from loggos.cli.process_setup import Command, prepare_process
 
 _PANEL = "Tools"
 TOOLS = (

@@ -9,11 +9,11 @@ from loggos.app.drain_progress import DrainSurvey
 from loggos.files.blocks import placement
 from loggos.files.blocks.fill_plan import SharePlan
 from loggos.files.blocks.manager import BlockManager
-from loggos.files.blocks.records import AdminState, Block, DataNode
+from loggos.files.blocks.table_rows import AdminState, Block, DataNode
 from loggos.node.registrations.state_machine import Drain
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.rebalancing import BrokerLayout
-from loggos.streams.topics.records import BrokerRow
+from loggos.streams.topics.table_rows import BrokerRow
 
 
 def manager(racks, *blocks):

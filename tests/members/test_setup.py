@@ -10,8 +10,8 @@ import pytest
 from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd
-from loggos.cli.bootstrap import StartOptions, init_from_backup, prepare_founder, update_config
 from loggos.cli.host_address import choose_host, default_interface
+from loggos.cli.init_cluster import StartOptions, init_from_backup, prepare_founder, update_config
 from loggos.cli.join import parse_console, read_token
 from loggos.cli.node_files import INIT_PENDING, NodeFiles, default_directories, format_toml
 from loggos.cli.node_settings import MachineOptions, first_settings, validated, with_cluster_settings, with_options

@@ -166,10 +166,10 @@ def test_the_mutant_is_what_is_judged(tmp_path: Path) -> None:
     bench.start()
     limits = {"cpu_s": 60.0, "wall_s": 300.0}
     try:
-        stage, elsewhere = [{"pytest": ["tests/storage/test_records.py"]}], {"pytest": ["tests/base/test_table.py"]}
-        path = tmp_path / "src/loggos/storage/records.py"
+        stage, elsewhere = [{"pytest": ["tests/storage/test_journal_format.py"]}], {"pytest": ["tests/base/test_table.py"]}
+        path = tmp_path / "src/loggos/storage/journal_format.py"
         source = path.read_text(encoding="utf-8")
-        job = {"module": "loggos.storage.records", "sentinel": "here", "stages": stage, **limits}
+        job = {"module": "loggos.storage.journal_format", "sentinel": "here", "stages": stage, **limits}
         path.write_text(source + "\nMUTANT = 'here'\n", encoding="utf-8")
         assert bench.judge(job)["killed"] is False
         assert bench.judge({**job, "stages": [*stage, elsewhere]})["killed"] is False, "its first judge has proved it"
@@ -177,7 +177,7 @@ def test_the_mutant_is_what_is_judged(tmp_path: Path) -> None:
             bench.judge({**job, "stages": [elsewhere]})
         path.write_text(source.replace("return -(-offset", "return -(offset") + "\nMUTANT = 'here'\n", encoding="utf-8")
         verdict = bench.judge(job)
-        assert verdict["killed"] and verdict["by"].startswith("tests/storage/test_records.py::")
+        assert verdict["killed"] and verdict["by"].startswith("tests/storage/test_journal_format.py::")
         path.write_text(source, encoding="utf-8")
         with pytest.raises(Exception, match="not imported from the mutated copy"):
             bench.judge(job)

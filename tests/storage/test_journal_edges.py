@@ -10,7 +10,7 @@ import pytest
 from loggos.base.errors import DamageError, OutOfSpaceError, StorageError
 from loggos.base.ids import Slot
 from loggos.base.limits import JOURNAL_SECTOR_BYTES
-from loggos.storage import file_io, records
+from loggos.storage import file_io, journal_format
 from loggos.storage.journal import DIRECTORY, open_journal
 from loggos.storage.recovery import JournalRecovery, ScanResult, segment_path
 from loggos.storage.snapshots import SnapshotStore
@@ -56,8 +56,8 @@ def test_the_first_segment_of_all_begins_with_the_first_batch() -> None:
     async def main(number: int, batch: int) -> bool:
         disk = MemoryDisk()
         await disk.make_directory(DIRECTORY)
-        items = [records.opening_item(SEGMENT_BYTES, state(257), number)]
-        chunks, _ = records.encode_batch(number, 0, batch, items)
+        items = [journal_format.opening_item(SEGMENT_BYTES, state(257), number)]
+        chunks, _ = journal_format.encode_batch(number, 0, batch, items)
         file = await disk.open(segment_path(DIRECTORY, number), create=True)
         await file.write_sync(0, [bytes(SEGMENT_BYTES)])
         await file.write_sync(0, chunks)

@@ -12,7 +12,7 @@ from loggos.base.ids import Ballot, Slot
 from loggos.consensus.types import HardState
 from loggos.storage import file_io
 from loggos.storage.journal import Journal
-from loggos.storage.records import Header
+from loggos.storage.journal_format import Header
 from loggos.storage.recovery import JournalRecovery
 from tests.storage.histories import History
 from tests.storage.test_recovery import SEGMENT_BYTES, entry, journal_of, outcome, paths

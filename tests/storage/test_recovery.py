@@ -15,7 +15,7 @@ from loggos.base import limits
 from loggos.base.errors import ConfigError, DamageError, StorageError
 from loggos.base.ids import Ballot, Slot
 from loggos.consensus.types import Entry, EntryKind, HardState
-from loggos.storage import file_io, records
+from loggos.storage import file_io, journal_format
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
 from loggos.storage.recovery import JournalRecovery, ScanResult, segment_path
 from tests.storage.histories import SEGMENT_BYTES, Batch, History, Model
@@ -366,8 +366,8 @@ def test_a_journal_that_must_exist_and_does_not_is_damage() -> None:
 
 def test_a_newer_format_is_refused_and_untouched() -> None:
     disk, _ = asyncio.run(journal_of(1, 60))
-    opening = records.Item(records.OPENING, b"\x00\x02whatever comes")
-    chunks, _ = records.encode_batch(1, 0, 1, [opening])
+    opening = journal_format.Item(journal_format.OPENING, b"\x00\x02whatever comes")
+    chunks, _ = journal_format.encode_batch(1, 0, 1, [opening])
     image = b"".join([bytes(chunk) for chunk in chunks])
     disk.names[paths(disk)[0]].live[: len(image)] = image
     with pytest.raises(ConfigError, match="newer than 1"):
@@ -377,20 +377,20 @@ def test_a_newer_format_is_refused_and_untouched() -> None:
 @pytest.mark.parametrize(
     "items",
     [
-        [records.Item(records.HARD, b"short")],
-        [records.Item(records.ENTRY, b"short")],
-        [records.Item(records.ENTRY, bytes(24) + b"\xff")],
-        [records.Item(99, b"")],
-        [records.seal_item(7, 0)],
-        [records.hard_item(HardState(Ballot(1), Slot(1)), 1), records.seal_item(2, 0)],
-        [records.opening_item(SEGMENT_BYTES, HardState(Ballot(1), Slot(1)), 1)],
+        [journal_format.Item(journal_format.HARD, b"short")],
+        [journal_format.Item(journal_format.ENTRY, b"short")],
+        [journal_format.Item(journal_format.ENTRY, bytes(24) + b"\xff")],
+        [journal_format.Item(99, b"")],
+        [journal_format.seal_item(7, 0)],
+        [journal_format.hard_item(HardState(Ballot(1), Slot(1)), 1), journal_format.seal_item(2, 0)],
+        [journal_format.opening_item(SEGMENT_BYTES, HardState(Ballot(1), Slot(1)), 1)],
     ],
 )
-def test_a_whole_batch_that_makes_no_sense_is_damage(items: list[records.Item]) -> None:
+def test_a_whole_batch_that_makes_no_sense_is_damage(items: list[journal_format.Item]) -> None:
     disk, _ = asyncio.run(journal_of(1, 60))
     found = scan(disk)
-    start = records.next_sector(found.end)
-    chunks, size_bytes = records.encode_batch(1, start, found.next_batch, items)
+    start = journal_format.next_sector(found.end)
+    chunks, size_bytes = journal_format.encode_batch(1, start, found.next_batch, items)
     disk.names[paths(disk)[0]].live[start : start + size_bytes] = b"".join([bytes(chunk) for chunk in chunks])
     assert outcome(disk) is None
 
@@ -408,14 +408,14 @@ def test_of_a_long_journal_little_is_held_and_the_rest_is_read_again() -> None:
         recovery = JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES)
         recovery.limit_memory(Slot(10), kept_bytes_max)
         async for _ in recovery.scan_deferred():
-            assert records.entries_bytes(tuple(recovery.found.entries.values())) <= kept_bytes_max + 3 * 800
+            assert journal_format.entries_bytes(tuple(recovery.found.entries.values())) <= kept_bytes_max + 3 * 800
         found = await open_journal(disk, segment_bytes=SEGMENT_BYTES, covered=Slot(10), kept_bytes_max=kept_bytes_max)
         pieces = [piece async for piece in found.replay() if piece]
         whole = [*[entry for piece in pieces for entry in piece], *[found.entries[slot] for slot in sorted(found.entries)]]
         assert [entry.slot for entry in whole] == list(range(11, 61)) and found.deferred_upto == pieces[-1][-1].slot
         assert len(found.entries) <= 6 and max(map(len, pieces)) <= SEGMENT_BYTES // 700
         assert all(len(entry.payload) == 700 for entry in whole), "the latest of each slot"
-        assert found.accepted == 513 and found.deferred_bytes == records.entries_bytes(tuple(whole[: -len(found.entries)]))
+        assert found.accepted == 513 and found.deferred_bytes == journal_format.entries_bytes(tuple(whole[: -len(found.entries)]))
 
     asyncio.run(main())
 

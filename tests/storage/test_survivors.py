@@ -11,7 +11,7 @@ from loggos.base.errors import ConfigError, DamageError, OutOfSpaceError, Storag
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.base.limits import SNAPSHOT_SYNC_BYTES
 from loggos.consensus.types import Entry, EntryKind, HardState
-from loggos.storage import file_io, identity, records, snapshots
+from loggos.storage import file_io, identity, journal_format, snapshots
 from loggos.storage.journal import DIRECTORY, Journal, open_journal
 from loggos.storage.recovery import JournalRecovery, segment_path
 from loggos.storage.snapshots import SnapshotStore, snapshot_path
@@ -176,8 +176,8 @@ def test_a_seal_that_names_a_segment_other_than_the_next_is_damage() -> None:
         journal = await begun(disk)
         await journal.prepare_next()
         found = await JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
-        start = records.next_sector(found.end)
-        chunks, _ = records.encode_batch(1, start, found.next_batch, [records.seal_item(named, SEGMENT_BYTES)])
+        start = journal_format.next_sector(found.end)
+        chunks, _ = journal_format.encode_batch(1, start, found.next_batch, [journal_format.seal_item(named, SEGMENT_BYTES)])
         await (await disk.open(segment_path(DIRECTORY, 1))).write_sync(start, chunks)
         scanned = await JournalRecovery(disk, DIRECTORY, SEGMENT_BYTES).scan()
         assert scanned.is_sealed
@@ -271,9 +271,9 @@ def test_the_journal_knows_how_much_was_written_and_found() -> None:
         journal = await begun(disk)
         before = journal.bytes_written
         await journal.persist(None, [entry(1), entry(2)], sync=True)
-        assert journal.bytes_written - before == 2 * (records.ENTRY_BYTES + 100)
+        assert journal.bytes_written - before == 2 * (journal_format.ENTRY_BYTES + 100)
         again = await begun(disk)
-        assert again.bytes_written == journal.bytes_written + records.HARD_BYTES, "and the opening mark"
+        assert again.bytes_written == journal.bytes_written + journal_format.HARD_BYTES, "and the opening mark"
 
     asyncio.run(main())
 
@@ -369,19 +369,19 @@ def test_the_checksum_of_an_identity_is_that_of_its_text_without_it() -> None:
 
 def test_the_kinds_of_journal_records_are_pinned() -> None:
     made = {
-        1: records.opening_item(SEGMENT_BYTES, state(1), 1),
-        2: records.hard_item(state(1), 1),
-        3: records.entry_item(entry(1)),
-        4: records.seal_item(2, SEGMENT_BYTES),
+        1: journal_format.opening_item(SEGMENT_BYTES, state(1), 1),
+        2: journal_format.hard_item(state(1), 1),
+        3: journal_format.entry_item(entry(1)),
+        4: journal_format.seal_item(2, SEGMENT_BYTES),
     }
     for kind, item in made.items():
-        chunks, _ = records.encode_batch(1, 0, 1, [item])
+        chunks, _ = journal_format.encode_batch(1, 0, 1, [item])
         assert bytes(chunks[0])[44:48] == bytes((kind, 0, 0, 0))
 
 
 def test_a_fresh_journal_has_written_its_opening_and_no_more() -> None:
     async def main() -> None:
-        assert (await begun(MemoryDisk())).bytes_written == records.OPENING_BYTES + records.HARD_BYTES
+        assert (await begun(MemoryDisk())).bytes_written == journal_format.OPENING_BYTES + journal_format.HARD_BYTES
 
     asyncio.run(main())
 

@@ -11,9 +11,9 @@ from loggos.base.state_machine import Outcome, TableOutcomeCodec
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
 from loggos.streams.topics.commands import PRODUCER_ID_BLOCK, ReserveProducerIds
-from loggos.streams.topics.records import PartitionRow, Replica
+from loggos.streams.topics.table_rows import PartitionRow, Replica
 from loggos.streams.transactions.commands import ABORTED_FIRST, AddToTxn, EndTxn, InitProducer, unpack_identity
-from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.table_rows import ProducerIdentity, TransactionState
 from tests.streams.groups.kit import TOPIC
 from tests.streams.transactions.test_commands import P0, Log
 

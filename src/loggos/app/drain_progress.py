@@ -7,14 +7,14 @@ from typing import Final
 import msgspec
 
 from loggos.files.blocks import placement
-from loggos.files.blocks.records import AdminState, Block, DataNodes
+from loggos.files.blocks.table_rows import AdminState, Block, DataNodes
 from loggos.node.registrations.state_machine import Drain
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.node_removal import is_last_copy, may_have_data
 from loggos.streams.topics.rebalancing import BrokerLayout
-from loggos.streams.topics.records import PartitionRow
 from loggos.streams.topics.settings import settings_of
+from loggos.streams.topics.table_rows import PartitionRow
 
 LISTED_MAX: Final = 20  # partitions that are named, and blockers that are reported
 

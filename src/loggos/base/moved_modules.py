@@ -36,7 +36,7 @@ MOVED_MODULES = {
     "loggos.client.guarded": "loggos.client.locking.guarded",
     "loggos.client.held": "loggos.client.locking.held",
     "loggos.client.holding": "loggos.client.locking",
-    "loggos.client.holding.contest": "loggos.client.locking.acquisition",
+    "loggos.client.holding.contest": "loggos.client.locking.lock_algorithm",
     "loggos.client.holding.guarded": "loggos.client.locking.guarded",
     "loggos.client.holding.held": "loggos.client.locking.held",
     "loggos.client.lock": "loggos.client.recipes.lock",

@@ -25,8 +25,8 @@ from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd
-from loggos.cli.bootstrap import FOUNDER, StartOptions, check_no_data, start_member, update_config
 from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.init_cluster import FOUNDER, StartOptions, check_no_data, start_member, update_config
 from loggos.cli.members_client import call_repeatable
 from loggos.cli.node_files import INIT_PENDING, JOIN_CLAIM, JOIN_DONE, NodeFiles
 from loggos.cli.node_process import make_data_directory

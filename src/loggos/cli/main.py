@@ -18,9 +18,9 @@ import typer
 
 from loggos import __version__
 from loggos.base.errors import LoggosError
-from loggos.cli.entry import Command
 from loggos.cli.exit_codes import ExitCode, Situation, situation_of, warn
 from loggos.cli.framework import SHORT_HELP, CommandGroup, narrowed, use_terminal_style
+from loggos.cli.process_setup import Command
 
 _CLUSTER, _DATA, _PLANNING = "Run a cluster", "Use a cluster", "Plan capacity"
 _SECURITY = "Control access"

@@ -60,18 +60,18 @@ def init(
 
     Example: loggos init --install
     """
-    from loggos.cli import bootstrap
+    from loggos.cli import init_cluster
     from loggos.cli.node_files import NodeFiles
     from loggos.cli.node_settings import MachineOptions
 
     machine = MachineOptions(advertise, base_port, zone, listen)
-    start = bootstrap.StartOptions(install or unit_dir is not None, unit_dir, as_json)
+    start = init_cluster.StartOptions(install or unit_dir is not None, unit_dir, as_json)
     files = NodeFiles.locate(data, config_dir)
     if restore is not None:
-        bootstrap.init_from_backup(files, name, machine, start, restore, backup)
+        init_cluster.init_from_backup(files, name, machine, start, restore, backup)
     if backup:
         raise ConfigError("--backup needs the place of the backups: add --restore URL")
-    raise typer.Exit(bootstrap.init(files, name, machine, start))
+    raise typer.Exit(init_cluster.init(files, name, machine, start))
 
 
 def join(
@@ -98,7 +98,7 @@ def join(
     Example: loggos join 10.0.0.1:8080 --token-file token.txt --install
     """
     from loggos.cli import join as joining
-    from loggos.cli.bootstrap import StartOptions
+    from loggos.cli.init_cluster import StartOptions
     from loggos.cli.node_files import NodeFiles
     from loggos.cli.node_settings import MachineOptions
 

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from loggos.base.state_machine import Command
-from loggos.files.blocks.records import AdminState
+from loggos.files.blocks.table_rows import AdminState
 
 
 class ChangeOrigin(NamedTuple):

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.recovery_floor import RecoveryFloor
-from loggos.files.blocks.records import AdminState
+from loggos.files.blocks.table_rows import AdminState
 from loggos.files.ids import LastId
 from loggos.files.state_machine import FilesStateMachine
 

@@ -15,14 +15,14 @@ from typing import Final, NamedTuple
 
 from loggos.base.polling import poll_until
 from loggos.files.blocks import extents
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.commands import Delete
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import RECONCILE_INTERVAL_MS
 from loggos.files.maintenance.compaction import evacuate
 from loggos.files.namespace import paths, traversal
-from loggos.files.namespace.records import Directory, File, Inode, value_of
+from loggos.files.namespace.inodes import Directory, File, Inode, value_of
 from loggos.files.service import FileService
 from loggos.files.store import block_format
 from loggos.files.store.block_store import DIRECTORY

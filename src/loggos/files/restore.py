@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from loggos.files.blocks.records import Block, DataNode
+from loggos.files.blocks.table_rows import Block, DataNode
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
 from loggos.files.store.block_store import path_of

@@ -10,13 +10,13 @@ from typing import ClassVar
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.files.batching import ReadBarriers
 from loggos.files.blocks import extents
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.change_sender import NO_QUORUM, ChangeSender
 from loggos.files.commands import Caller
 from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX
-from loggos.files.namespace.records import File
+from loggos.files.namespace.inodes import File
 from loggos.files.state_machine import LOCK_HOLDER, lock_lost
 from loggos.files.store.block_format import IoSizes
 from loggos.files.store.block_reader import BlockReader

@@ -38,8 +38,8 @@ from loggos.files.ids import ROOT, IdAllocator
 from loggos.files.namespace.attributes import AttributeOps
 from loggos.files.namespace.directory_ops import DirectoryOps
 from loggos.files.namespace.file_ops import FileOps, batching_key
+from loggos.files.namespace.inodes import SUPERGROUP, Directory
 from loggos.files.namespace.leases import LeaseManager
-from loggos.files.namespace.records import SUPERGROUP, Directory
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 

@@ -38,7 +38,7 @@ from loggos.jobs.limits import (
 )
 from loggos.jobs.output_formats import OutputWriter
 from loggos.jobs.records import MAP, SKIPPED, AttemptFailure, AttemptResult, Counters, InputRange, JobError, Split, TaskAttempt
-from loggos.lib.tabular.records import BadRecord
+from loggos.lib.tabular.row_dicts import BadRecord
 
 Heartbeat = Callable[[AttemptFailure | None], None]  # reports progress, and the failure to record if the worker dies
 _OUTPUT: Final = re.compile(r"(?!part-)[^\W_][\w.=-]{0,100}")

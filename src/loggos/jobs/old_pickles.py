@@ -21,7 +21,7 @@ MOVED: Final = {
     "loggos.balance.pool.members": "loggos.balance.pool.discovery",
     "loggos.client.following.config": "loggos.client.watches.config",
     "loggos.client.following.members": "loggos.client.watches.members",
-    "loggos.client.holding.contest": "loggos.client.locking.acquisition",
+    "loggos.client.holding.contest": "loggos.client.locking.lock_algorithm",
     "loggos.client.recipes.reentrant": "loggos.client.recipes.reentrant_lock",
     "loggos.client.recipes.taken": "loggos.client.recipes.queue_item",
     "loggos.jobs.running": "loggos.jobs.runner",

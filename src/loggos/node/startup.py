@@ -57,7 +57,7 @@ from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL, BootstrapState, FrameTyp
 from loggos.storage import identity as identities
 from loggos.storage.identity import CLUSTER_ID_BITS, FIRST_CLUSTER_ID, NO_CLUSTER_ID, Identity
 from loggos.storage.journal import Journal, RecoveredJournal, open_journal
-from loggos.storage.records import entries_bytes
+from loggos.storage.journal_format import entries_bytes
 from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotReader, SnapshotStore
 

@@ -17,7 +17,7 @@ It holds the accepted log entries and the hard state, which is the promised ball
    truncated. `close` and every start write a batch without entries after it, so this takes an unclean stop and corruption before
    the next start.
 
-The record format is described in `records.py`. Payloads are opaque.
+The record format is described in `journal_format.py`. Payloads are opaque.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from loggos.base.ids import Ballot, Slot
 from loggos.base.interfaces import Buffer, Disk, File
 from loggos.base.limits import DISK_FULL_RETRY_MS, FIRST_SEGMENT_BYTES, JOURNAL_SECTOR_BYTES, SEGMENT_BYTES
 from loggos.consensus.types import Entry, HardState
-from loggos.storage import file_io, records
+from loggos.storage import file_io, journal_format
 from loggos.storage.recovery import NO_SLOT, JournalRecovery, ScanResult, Segment, segment_path
 
 DIRECTORY: Final = "journal"
 _ZEROS: Final = bytes(JOURNAL_SECTOR_BYTES)
-_SEAL_RESERVE_BYTES: Final = records.next_sector(records.SEAL_BATCH_BYTES)
+_SEAL_RESERVE_BYTES: Final = journal_format.next_sector(journal_format.SEAL_BATCH_BYTES)
 
 
 class _Done:
@@ -79,7 +79,7 @@ class Journal:
         self._blank = found.blank  # the next segment, preallocated
         self._file: File | None = None  # the current segment's file; None if that segment is sealed
         self._is_sealed = found.is_sealed
-        self._position = records.next_sector(found.end)
+        self._position = journal_format.next_sector(found.end)
         self._batch = found.next_batch
         self._hard_state = found.hard_state
         self._promised_written = found.hard_state.promised  # the promise in the latest batch that was started
@@ -94,7 +94,7 @@ class Journal:
         self._failure: str | None = None
         self._may_wait = False  # whether a write may wait for free space: not while starting or closing
         self.waits_for_space = False  # a write failed for lack of space, although its segment was preallocated
-        self._owner = (records.owner_entry(owner),) if owner else ()
+        self._owner = (journal_format.owner_entry(owner),) if owner else ()
 
     # --- status -----------------------------------------------------------------------------------------------------------------
 
@@ -156,7 +156,7 @@ class Journal:
         if is_hint or (not entries and not self._is_hard_state_pending):
             return _DONE
         self._is_persisting = True
-        if self._write_lock is None and self._fits(records.entries_bytes(entries)):
+        if self._write_lock is None and self._fits(journal_format.entries_bytes(entries)):
             self._acquire_write_lock()
             return self._finish(self._begin(self._items(entries, opens=False), entries))
         return self._persist_locked(entries)
@@ -211,11 +211,11 @@ class Journal:
         self._raise_if_failed()
         if not entries and not self._is_hard_state_pending:
             return  # the batch that this one waited for has saved the hard state
-        if self._fits(records.entries_bytes(entries)):
+        if self._fits(journal_format.entries_bytes(entries)):
             await self._begin(self._items(entries, opens=False), entries)
             return
         entries = (*self._owner, *entries)
-        segment, file = await self._next_segment(records.entries_bytes(entries))
+        segment, file = await self._next_segment(journal_format.entries_bytes(entries))
         await self._seal(segment)
         self._blank = None
         self._segments.append(segment)
@@ -229,15 +229,15 @@ class Journal:
         """Return whether the current segment has space for `size_bytes` of entries, and for the record that ends the segment."""
         if self._is_sealed:
             return False
-        end = records.next_sector(self._position + records.HARD_BYTES + size_bytes)
+        end = journal_format.next_sector(self._position + journal_format.HARD_BYTES + size_bytes)
         return end + _SEAL_RESERVE_BYTES <= self._segments[-1].size_bytes
 
-    def _items(self, entries: Sequence[Entry], *, opens: bool) -> list[records.Item]:
-        items = [records.entry_item(entry) for entry in entries]
+    def _items(self, entries: Sequence[Entry], *, opens: bool) -> list[journal_format.Item]:
+        items = [journal_format.entry_item(entry) for entry in entries]
         if opens:
-            items.insert(0, records.opening_item(self._segments[-1].size_bytes, self._opening_hard_state(), self._floor))
+            items.insert(0, journal_format.opening_item(self._segments[-1].size_bytes, self._opening_hard_state(), self._floor))
         if self._is_hard_state_pending:
-            items.insert(1 if opens else 0, records.hard_item(self._hard_state, self._floor))
+            items.insert(1 if opens else 0, journal_format.hard_item(self._hard_state, self._floor))
         return items
 
     def _opening_hard_state(self) -> HardState:
@@ -247,17 +247,17 @@ class Journal:
         """
         return self._hard_state
 
-    def _begin(self, items: Sequence[records.Item], entries: Sequence[Entry]) -> Awaitable[None]:
+    def _begin(self, items: Sequence[journal_format.Item], entries: Sequence[Entry]) -> Awaitable[None]:
         """Start writing the records `items` as one batch, and return an awaitable that completes when they are durable."""
         assert self._file is not None and self._write_lock is not None and self._failure is None
         segment = self._segments[-1]
-        chunks, size_bytes = records.encode_batch(segment.number, self._position, self._batch, items)
+        chunks, size_bytes = journal_format.encode_batch(segment.number, self._position, self._batch, items)
         assert self._position + size_bytes <= segment.size_bytes, (self._position, size_bytes, segment)
         for entry in entries:
             if entry.slot > segment.last_slot:
                 segment.last_slot = entry.slot
         position = self._position
-        self._position = records.next_sector(self._position + size_bytes)
+        self._position = journal_format.next_sector(self._position + size_bytes)
         chunks.append(_ZEROS[: self._position - position - size_bytes])  # whole sectors can bypass the page cache
         self._batch += 1
         self.bytes_written += size_bytes
@@ -393,8 +393,8 @@ class Journal:
         await self.prepare_next()
         segment = self._blank
         assert segment is not None and not segment.last_slot
-        first_bytes = records.OPENING_BYTES + records.HARD_BYTES + size_bytes
-        needed_bytes = records.next_sector(first_bytes) + _SEAL_RESERVE_BYTES
+        first_bytes = journal_format.OPENING_BYTES + journal_format.HARD_BYTES + size_bytes
+        needed_bytes = journal_format.next_sector(first_bytes) + _SEAL_RESERVE_BYTES
         file = await self.disk.open(segment_path(self.directory, segment.number))
         if needed_bytes > segment.size_bytes:
             await self._grow(segment, file, needed_bytes)
@@ -421,7 +421,7 @@ class Journal:
         """End the current segment with a SEAL record that names the next segment, `successor`, whose file must already exist."""
         if self._is_sealed:
             return
-        await self._begin([records.seal_item(successor.number, successor.size_bytes)], ())
+        await self._begin([journal_format.seal_item(successor.number, successor.size_bytes)], ())
         self._is_sealed = True
         assert self._file is not None
         await self._file.close()

@@ -33,7 +33,7 @@ from loggos.base.ids import NO_BALLOT, Ballot, Slot
 from loggos.base.interfaces import Disk
 from loggos.base.limits import REPLAY_BATCH_BYTES
 from loggos.consensus.types import Entry, HardState
-from loggos.storage import file_io, records
+from loggos.storage import file_io, journal_format
 
 _SEGMENT_NAME: Final = re.compile(r"[0-9a-f]{16}\.log")
 
@@ -96,10 +96,10 @@ class JournalRecovery:
         self._successor_bytes = 0  # the size that the segment after the last seal must have
         self._blanks: list[tuple[Segment, bool]] = []  # segments without a batch, and whether each is fully preallocated
         self._take: dict[int, Callable[[Segment, memoryview], None]] = {
-            records.OPENING: self._take_opening,
-            records.HARD: self._take_hard,
-            records.ENTRY: self._take_entry,
-            records.SEAL: self._take_seal,
+            journal_format.OPENING: self._take_opening,
+            journal_format.HARD: self._take_hard,
+            journal_format.ENTRY: self._take_entry,
+            journal_format.SEAL: self._take_seal,
         }
 
     def limit_memory(self, covered: Slot, kept_bytes_max: int) -> None:
@@ -149,8 +149,8 @@ class JournalRecovery:
             if entry is None:
                 break  # a gap, which the node checks later
             found.deferred_upto = entry.slot
-            found.deferred_bytes += records.entries_bytes((entry,))
-            self._kept_bytes -= records.entries_bytes((entry,))
+            found.deferred_bytes += journal_format.entries_bytes((entry,))
+            self._kept_bytes -= journal_format.entries_bytes((entry,))
             deferred.append(entry)
         return deferred
 
@@ -207,7 +207,7 @@ class JournalRecovery:
         end = released = 0
         view = memoryview(data)
         while not self.found.is_sealed:
-            start = records.next_sector(end)
+            start = journal_format.next_sector(end)
             batch = self._complete_batch(segment.number, view, start)
             if not batch:
                 break
@@ -226,12 +226,12 @@ class JournalRecovery:
                 yield self._defer_oldest()
         return end
 
-    def _complete_batch(self, number: int, view: memoryview, start: int) -> list[records.Header]:
+    def _complete_batch(self, number: int, view: memoryview, start: int) -> list[journal_format.Header]:
         """Return the record headers of the batch (one synced write) at offset `start` of a write-ahead log segment.
 
         `view` holds the contents of the segment `number`. Returns an empty list if the batch is torn or out of sequence.
         """
-        first = records.parse_header(view, start)
+        first = journal_format.parse_header(view, start)
         follows_removed_segments = self._is_oldest() and number > 1  # then the first batch may have any number
         if first is None or (first.batch != self.found.next_batch and not follows_removed_segments):
             return []
@@ -239,10 +239,10 @@ class JournalRecovery:
         offset = start
         end = start + first.batch_bytes
         while offset < end:
-            header = records.parse_header(view, offset)
+            header = journal_format.parse_header(view, offset)
             if header is None or header[2:6] != (number, offset, first.batch, first.batch_bytes):
                 return []
-            body_start = offset + records.HEADER_BYTES
+            body_start = offset + journal_format.HEADER_BYTES
             offset = body_start + header.length
             if offset > min(end, len(view)) or not self.body_is_valid(header, view[body_start:offset]):
                 return []
@@ -252,7 +252,7 @@ class JournalRecovery:
     def _is_oldest(self) -> bool:
         return not self.found.segments
 
-    def body_is_valid(self, header: records.Header, body: memoryview) -> bool:
+    def body_is_valid(self, header: journal_format.Header, body: memoryview) -> bool:
         """Return whether a record's body matches its checksum."""
         return crc32c(body) == header.body_crc
 
@@ -262,60 +262,60 @@ class JournalRecovery:
         A crash can tear only the last batch, so a later batch proves that the data at `end` is corrupt.
         """
         view = memoryview(data)
-        at = data.find(records.MAGIC, end)
+        at = data.find(journal_format.MAGIC, end)
         while at >= 0:
-            header = records.parse_header(view, at)
+            header = journal_format.parse_header(view, at)
             step = 1
             if header is not None:
                 if (header.segment, header.offset) != (number, at):
                     raise DamageError(path, at, f"a record that belongs to segment {header.segment}, byte {header.offset}")
                 if header.batch != torn_batch:
                     raise DamageError(path, end, f"a valid record of batch {header.batch} follows at byte {at}")
-                step = records.HEADER_BYTES + header.length
-            at = data.find(records.MAGIC, at + step)
+                step = journal_format.HEADER_BYTES + header.length
+            at = data.find(journal_format.MAGIC, at + step)
 
     # --- the records of a complete batch ----------------------------------------------------------------------------------------
 
-    def _take_batch(self, segment: Segment, path: str, view: memoryview, batch: list[records.Header]) -> None:
-        opens = batch[0].kind == records.OPENING
-        seals = batch[0].kind == records.SEAL
+    def _take_batch(self, segment: Segment, path: str, view: memoryview, batch: list[journal_format.Header]) -> None:
+        opens = batch[0].kind == journal_format.OPENING
+        seals = batch[0].kind == journal_format.SEAL
         for position, header in enumerate(batch):
             take = self._take.get(header.kind)
-            is_opening_misplaced = (header.kind == records.OPENING) != (header.offset == 0)
+            is_opening_misplaced = (header.kind == journal_format.OPENING) != (header.offset == 0)
             follows_seal = position > 0 and seals
-            must_be_first = position > 0 and header.kind in (records.OPENING, records.SEAL)
+            must_be_first = position > 0 and header.kind in (journal_format.OPENING, journal_format.SEAL)
             if take is None or is_opening_misplaced or follows_seal or must_be_first:
                 raise DamageError(path, header.offset, f"a record of kind {header.kind} at an invalid position")
-            start = header.offset + records.HEADER_BYTES
+            start = header.offset + journal_format.HEADER_BYTES
             try:
                 take(segment, view[start : start + header.length])
-            except records.MalformedError as error:
+            except journal_format.MalformedError as error:
                 raise DamageError(path, header.offset, str(error)) from error
-            if header.kind == records.ENTRY:
+            if header.kind == journal_format.ENTRY:
                 segment.last_slot = max(segment.last_slot, self._latest)
         assert opens == (batch[0].offset == 0)
 
     def _take_opening(self, segment: Segment, body: memoryview) -> None:
-        version, size_bytes, hard_state, floor = records.decode_opening(body)
-        if version > records.FORMAT_VERSION:
-            known = records.FORMAT_VERSION
+        version, size_bytes, hard_state, floor = journal_format.decode_opening(body)
+        if version > journal_format.FORMAT_VERSION:
+            known = journal_format.FORMAT_VERSION
             raise ConfigError(f"{self.directory} was written in format {version}, newer than {known}: upgrade Loggos")
         if size_bytes > segment.size_bytes:
-            raise records.MalformedError(f"the file has {segment.size_bytes} bytes, but was created with {size_bytes}")
+            raise journal_format.MalformedError(f"the file has {segment.size_bytes} bytes, but was created with {size_bytes}")
         self._set_hard_state(hard_state, floor)
 
     def _take_hard(self, _segment: Segment, body: memoryview) -> None:
-        self._set_hard_state(*records.decode_hard(body))
+        self._set_hard_state(*journal_format.decode_hard(body))
 
     def _set_hard_state(self, hard_state: HardState, floor: int) -> None:
         self.found.hard_state = hard_state
         self.found.floor = floor
 
     def _take_entry(self, _segment: Segment, body: memoryview) -> None:
-        entry = records.decode_entry(body)
+        entry = journal_format.decode_entry(body)
         found = self.found
         self._latest = entry.slot
-        if entry.slot == records.OWNER_SLOT:
+        if entry.slot == journal_format.OWNER_SLOT:
             found.owner = entry.payload
             return
         found.accepted = max(found.accepted, entry.ballot)
@@ -323,12 +323,14 @@ class JournalRecovery:
             return
         before = found.entries.get(entry.slot)
         found.entries[entry.slot] = entry
-        self._kept_bytes += records.entries_bytes((entry,)) - (records.entries_bytes((before,)) if before is not None else 0)
+        self._kept_bytes += journal_format.entries_bytes((entry,)) - (
+            journal_format.entries_bytes((before,)) if before is not None else 0
+        )
 
     def _take_seal(self, segment: Segment, body: memoryview) -> None:
-        next_segment, self._successor_bytes = records.decode_seal(body)
+        next_segment, self._successor_bytes = journal_format.decode_seal(body)
         if next_segment != segment.number + 1:
-            raise records.MalformedError("a seal that does not name the next segment")
+            raise journal_format.MalformedError("a seal that does not name the next segment")
         self.found.is_sealed = True
 
     # --- final checks and repair ------------------------------------------------------------------------------------------------

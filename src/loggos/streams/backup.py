@@ -16,9 +16,9 @@ import msgspec
 
 from loggos.base.errors import NotReadyError
 from loggos.base.interfaces import Buffer
-from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.batch_header import CorruptRecordsError
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 
 if TYPE_CHECKING:
     from loggos.streams.broker import Broker

@@ -35,8 +35,8 @@ from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import DATA, REBALANCE_LEVEL, CreateTopic
 from loggos.streams.topics.creation import Assignment, TopicSpec, plan_partitions, plan_topic, with_goal
-from loggos.streams.topics.records import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
 from loggos.streams.topics.settings import settings_of
+from loggos.streams.topics.table_rows import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
 from loggos.streams.traffic import TrafficByTopic
 from loggos.streams.transactions.coordinator import TransactionCoordinator
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from hashlib import blake2b
 
 from loggos.base.table import Table
-from loggos.streams.topics.records import BrokerRow
+from loggos.streams.topics.table_rows import BrokerRow
 
 
 def coordinator_for(name: str, brokers: Table[int, BrokerRow]) -> int | None:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.commands import IN_MEMORY
-from loggos.streams.topics.records import PartitionRow
+from loggos.streams.topics.table_rows import PartitionRow
 
 
 def explain_group(machine: StreamsMachine, name: str) -> list[str]:

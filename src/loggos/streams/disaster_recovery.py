@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from loggos.base.recovery_floor import RecoveryFloor
 from loggos.streams.topics.commands import REBALANCE_LEVEL, Topics
-from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter, PartitionRow
+from loggos.streams.topics.table_rows import RECOVERED_PRODUCERS, Counter, PartitionRow
 from loggos.streams.transactions.commands import EPOCH_LAST, Transactions
-from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.table_rows import ProducerIdentity, TransactionState
 
 
 def recover_topics(

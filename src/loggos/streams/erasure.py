@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 from loggos.base.errors import NotReadyError, OutOfSpaceError
 from loggos.base.polling import POLL_S, poll_until
 from loggos.streams.broker import Broker
-from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.batch_header import CorruptRecordsError
 from loggos.streams.log.key_removal import search
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.records import tombstone_batch
+from loggos.streams.log.record_codec import tombstone_batch
 from loggos.streams.log.segment import Segment
 from loggos.streams.log.store import DIRECTORY
 from loggos.streams.replicas.partition import AppendResult, LocalReplica

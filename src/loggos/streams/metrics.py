@@ -19,7 +19,7 @@ from loggos.node.metrics import label_key
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.server import KafkaServer
 from loggos.streams.traffic import OTHER, TopicTraffic
-from loggos.streams.transactions.records import TransactionState
+from loggos.streams.transactions.table_rows import TransactionState
 
 LAG_SERIES_MAX: Final = 500  # pairs of group and topic; those with the least lag are summed under OTHER
 SCAN_ROWS_PER_S: Final = 5_000  # bounds the share of CPU time that scans take

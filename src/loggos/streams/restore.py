@@ -14,15 +14,15 @@ from typing import BinaryIO, Final
 
 from msgspec.structs import replace
 
-from loggos.streams.log.batch import batches
+from loggos.streams.log.batch_header import batches
 from loggos.streams.log.segment import SegmentName
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import IN_MEMORY, Topics
 from loggos.streams.topics.placement import place_replicas
-from loggos.streams.topics.records import PartitionKey, Replica
 from loggos.streams.topics.settings import TopicSettings, settings_of
+from loggos.streams.topics.table_rows import PartitionKey, Replica
 from loggos.streams.transactions.commands import AbortTimedOut, Transactions
-from loggos.streams.transactions.records import TransactionState
+from loggos.streams.transactions.table_rows import TransactionState
 
 _ENDED_BROKER_EPOCH: Final = 1  # no broker of the restored cluster has it
 

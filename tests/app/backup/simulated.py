@@ -26,7 +26,7 @@ from loggos.security.access import Client
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.recorder import LogRecorder
-from loggos.streams.log.batch import batches
+from loggos.streams.log.batch_header import batches
 from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.creation import TopicSpec
 from tests.files.simulation.kit import SECTION, SmallFiles

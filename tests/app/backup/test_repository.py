@@ -37,7 +37,7 @@ from loggos.node.membership.saved_members import MemberRecord
 from loggos.streams.backup import PartitionCut
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.state_machine import STREAMS
-from loggos.streams.topics.records import PartitionRow, Setting, Topic
+from loggos.streams.topics.table_rows import PartitionRow, Setting, Topic
 from tests.cli.kit import loggos
 from tests.streams.log.test_compaction import batch_of
 

@@ -12,11 +12,11 @@ from loggos.app.backup.verify_and_prune import Verifier, prune
 from loggos.base.limits import STREAMS_RETENTION_MS
 from loggos.client.admin_api import AdminError
 from loggos.node.log_listeners import BaseLogListener
-from loggos.streams.log.batch import TRANSACTIONAL, header
+from loggos.streams.log.batch_header import TRANSACTIONAL, header
 from loggos.streams.topics.changes import DeleteBefore
 from loggos.streams.topics.commands import DropTopic
 from loggos.streams.transactions.commands import AddToTxn, EndTxn, InitProducer
-from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.table_rows import ProducerIdentity, TransactionState
 from tests.app.backup.simulated import simulated
 from tests.files.simulation.kit import shelf_of
 from tests.streams.log.test_compaction import read

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from aiokafka.record.default_records import DefaultRecordBatch
 
-from loggos.streams.log.batch import CorruptRecordsError, check_crc, header
+from loggos.streams.log.batch_header import CorruptRecordsError, check_crc, header
 
 MAGIC_AT = 16
 

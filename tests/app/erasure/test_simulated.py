@@ -13,12 +13,12 @@ from loggos.app.backup.verify_and_prune import prune
 from loggos.base.limits import STREAMS_JOURNAL_BYTES
 from loggos.base.state_machine import CommandRejectedError
 from loggos.streams.erasure import KeyEraser
-from loggos.streams.log.batch import header, set_offset_and_epoch
+from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.replicas.partition import ACKS_ALL
 from loggos.streams.topics.changes import DeleteBefore
 from loggos.streams.topics.creation import TopicSpec
 from loggos.streams.transactions.commands import AddToTxn, InitProducer
-from loggos.streams.transactions.records import ProducerIdentity
+from loggos.streams.transactions.table_rows import ProducerIdentity
 from tests.app.backup.simulated import simulated
 from tests.app.erasure.kit import files_in, holding
 from tests.files.simulation.kit import Client as FilesClient

@@ -9,7 +9,7 @@ from loggos.base.ids import Stamps
 from loggos.files.blocks import extents
 from loggos.files.commands import AllocateBlock, Caller, ChangeBatch, CommitBlock, CreateOptions, JoinStore
 from loggos.files.ids import ROOT
-from loggos.files.namespace.records import File, QuotaUsage, prefix_of, usage
+from loggos.files.namespace.inodes import File, QuotaUsage, prefix_of, usage
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 

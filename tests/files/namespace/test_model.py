@@ -12,7 +12,7 @@ from loggos.files import commands as c
 from loggos.files.blocks import extents
 from loggos.files.errors import ErrorKind
 from loggos.files.namespace import paths, traversal
-from loggos.files.namespace.records import File, name_of, value_of
+from loggos.files.namespace.inodes import File, name_of, value_of
 from loggos.files.namespace.snapshot_diff import SnapshotDiff
 from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 from tests.base.machine_suite import CHECKS, it_holds_nothing_at_first

@@ -9,8 +9,8 @@ from loggos.files.commands import ReplicaCopied
 from loggos.files.maintenance.block_replication import BlockReconciler
 from loggos.files.namespace import paths
 from loggos.files.namespace.file_ops import FileOps
+from loggos.files.namespace.inodes import name_prefix
 from loggos.files.namespace.leases import LeaseManager
-from loggos.files.namespace.records import name_prefix
 from loggos.files.store.block_reader import BlockReader
 from loggos.files.store.block_store import BlockStore
 from loggos.files.store.pipeline import PipelineFactory, WritePipeline

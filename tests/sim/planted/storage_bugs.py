@@ -8,7 +8,7 @@ from loggos.base.errors import LoggosError
 from loggos.base.ids import Slot
 from loggos.storage import file_io
 from loggos.storage.journal import Journal
-from loggos.storage.records import Header
+from loggos.storage.journal_format import Header
 from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
 from tests.sim.planted.bug import LOST, Bug, member

@@ -9,7 +9,7 @@ import pytest
 
 from loggos.protocols.kafka.client import Kafka, raise_for_error
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.log.batch import CODECS, header
+from loggos.streams.log.batch_header import CODECS, header
 from tests.streams.clients.client import Record, Refused, until
 from tests.streams.clients.conftest import Bench
 from tests.streams.kafka.running import catch_up

@@ -21,8 +21,8 @@ from loggos.streams.groups.commands import (
     StartGeneration,
 )
 from loggos.streams.groups.consumers.commands import BumpGroupEpoch, ReconcileMember, ResumeStaticMember, SuspendStaticMember
-from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions
-from loggos.streams.groups.records import Member
+from loggos.streams.groups.consumers.table_rows import ConsumerMember, TopicPartitions
+from loggos.streams.groups.table_rows import Member
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.commands import CreateTopic, DropTopic
 from tests.base.machine_suite import CHECKS, Check

@@ -23,9 +23,9 @@ from loggos.streams.groups.consumers.group import (
     HeartbeatResult,
 )
 from loggos.streams.groups.consumers.patterns import PatternCache
-from loggos.streams.groups.consumers.records import TopicPartitions, group_by_topic, partition_keys
+from loggos.streams.groups.consumers.table_rows import TopicPartitions, group_by_topic, partition_keys
 from loggos.streams.topics.commands import CreateTopic, DropTopic
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 from tests.streams.groups.kit import TOPIC, driver, machine_of
 
 OTHER = bytes(15) + b"u"

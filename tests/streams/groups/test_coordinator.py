@@ -14,7 +14,7 @@ from loggos.base.state_machine import Outcome
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import AssignPartitions, OffsetCommit, PartitionOffset, StartGeneration
 from loggos.streams.groups.coordinator import GroupCoordinator
-from loggos.streams.groups.records import Member
+from loggos.streams.groups.table_rows import Member
 from loggos.streams.kafka import classic_groups, offset_commit_fetch
 from loggos.streams.kafka.apis import Request
 from tests.streams.groups.kit import TOPIC, driver, machine_of

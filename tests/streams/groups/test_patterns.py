@@ -8,7 +8,7 @@ from loggos.base.limits import PATTERN_CHARACTERS_MAX, PATTERN_NAMES
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.groups.consumers.patterns import PatternCache, compile_pattern
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import Topic
+from loggos.streams.topics.table_rows import Topic
 
 NAMES = ("orders", "orders-eu.1", "Returns", "__consumer_offsets")
 

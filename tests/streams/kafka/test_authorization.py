@@ -21,7 +21,7 @@ from loggos.streams.kafka.apis import Api
 from loggos.streams.kafka.authorization import RULES
 from loggos.streams.kafka.callers import AUDITED_DENIALS_MAX
 from loggos.streams.kafka.secure_server import secure_apis
-from loggos.streams.log.batch import HEADER, TRANSACTIONAL
+from loggos.streams.log.batch_header import HEADER, TRANSACTIONAL
 from loggos.streams.state_machine import STREAMS
 from loggos.streams.topics.commands import CreateTopic
 from tests.streams.kafka.secured_broker import encode, grant, secured_broker

@@ -10,7 +10,7 @@ import cramjam
 import pytest
 
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.log.batch import TRANSACTIONAL
+from loggos.streams.log.batch_header import TRANSACTIONAL
 from loggos.testing import start_cluster
 from tests.streams.kafka.raw import Raw
 from tests.streams.log.test_batch_validation import KEYED, batch

@@ -9,7 +9,7 @@ import pytest
 
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.kafka.sampled_validation import Validator
-from loggos.streams.log.batch import header
+from loggos.streams.log.batch_header import header
 from loggos.streams.log.batch_validation import validate_batch
 from loggos.streams.topics.settings import FULL, TopicSettings
 from tests.streams.log.test_batch_validation import KEYED, PLAIN, batch

@@ -13,13 +13,13 @@ from loggos.base.errors import DamageError
 from loggos.base.interfaces import Environment
 from loggos.base.limits import STREAMS_JOURNAL_BYTES, STREAMS_RECENT_BYTES
 from loggos.sim.environment.hosts import SimEnvironment
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, BatchHeader, batches, header
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, MAGIC, BatchHeader, batches, header
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.wire import PROTOCOL, BrokerHello
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 
 TOPIC = bytes(range(16))
 Program = Callable[[PartitionStore], Coroutine[Any, Any, Any]]

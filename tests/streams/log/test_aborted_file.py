@@ -10,7 +10,7 @@ from loggos.base.limits import ABORTED_INLINE_MAX
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.aborted_file import ABORTED
-from loggos.streams.log.batch import header, set_offset_and_epoch
+from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.log.recovery import checkpoint_of
 from tests.streams.log.lives import TOPIC, Lives, flushed
 from tests.streams.log.test_producer_recovery import abort, data

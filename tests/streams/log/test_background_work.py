@@ -13,7 +13,7 @@ from loggos.base.limits import STREAMS_RETENTION_MS
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
 from loggos.streams.log.aborted import Aborted, AbortedIndex
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, PREFIX, header, write_crc
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, PREFIX, header, write_crc
 from loggos.streams.log.compaction import Compaction
 from loggos.streams.log.producer_recovery import rebuild_producers
 from loggos.streams.log.segment import CompactionPass

@@ -11,7 +11,7 @@ import pytest
 from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.topic_config import COMPACT
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, check_crc, header, write_crc
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, MAGIC, check_crc, header, write_crc
 from loggos.streams.log.batch_validation import recompress_for_topic, validate_batch
 from loggos.streams.topics.settings import TopicSettings
 

@@ -10,12 +10,12 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
-from loggos.streams.log.batch import batches, header, set_offset_and_epoch
+from loggos.streams.log.batch_header import batches, header, set_offset_and_epoch
 from loggos.streams.log.markers import Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Producers
 from loggos.streams.replicas.partition import LocalReplica
-from loggos.streams.topics.records import PartitionRow as Row
 from loggos.streams.topics.settings import TopicSettings
+from loggos.streams.topics.table_rows import PartitionRow as Row
 from tests.streams.log.lives import TOPIC, Home, Lives, batch, flushed, on_disk
 from tests.streams.log.test_compaction import put, read
 

@@ -10,9 +10,9 @@ from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBat
 
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
-from loggos.streams.log.batch import CorruptRecordsError, header, set_offset_and_epoch
+from loggos.streams.log.batch_header import CorruptRecordsError, header, set_offset_and_epoch
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.records import records_of, with_records
+from loggos.streams.log.record_codec import records_of, with_records
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.lives import TOPIC, Lives, flushed, on_disk

@@ -7,7 +7,7 @@ import random
 import pytest
 from kafka.codec import gzip_decode, lz4_decode, snappy_decode, zstd_decode
 
-from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.batch_header import CorruptRecordsError
 from loggos.streams.log.compression import compress, decompress
 
 DECODED = (gzip_decode, snappy_decode, lz4_decode, zstd_decode)

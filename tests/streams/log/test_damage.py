@@ -13,16 +13,16 @@ from loggos.base.interfaces import Buffer
 from loggos.node.wire import frame
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import FileNode, all_files
-from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.batch_header import CorruptRecordsError
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.wire import PartitionId, ReplicaFrame, encode_follows, encode_leader_log
-from loggos.streams.topics.records import PartitionRow as Row
-from loggos.streams.topics.records import Replica
 from loggos.streams.topics.settings import TopicSettings
+from loggos.streams.topics.table_rows import PartitionRow as Row
+from loggos.streams.topics.table_rows import Replica
 from tests.streams.log.lives import TOPIC, Home, Lives, append, batch, flushed, on_disk
 
 

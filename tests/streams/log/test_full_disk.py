@@ -15,8 +15,8 @@ from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.segment_manager import SegmentManager
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
-from loggos.streams.topics.records import PartitionRow as Row
-from loggos.streams.topics.records import Replica
+from loggos.streams.topics.table_rows import PartitionRow as Row
+from loggos.streams.topics.table_rows import Replica
 from tests.streams.log.lives import TOPIC, Home, Lives, append, flushed, on_disk
 from tests.streams.log.test_compaction import batch_of
 

@@ -9,7 +9,7 @@ import pytest
 
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.environment.inodes import all_files
-from loggos.streams.log.batch import CorruptRecordsError
+from loggos.streams.log.batch_header import CorruptRecordsError
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.settings import TopicSettings

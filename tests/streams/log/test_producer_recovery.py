@@ -5,7 +5,16 @@ from __future__ import annotations
 import pytest
 
 from loggos.sim.environment.hosts import SimEnvironment
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, PREFIX, TRANSACTIONAL, header, set_offset_and_epoch, write_crc
+from loggos.streams.log.batch_header import (
+    HEADER,
+    HEADER_BYTES,
+    MAGIC,
+    PREFIX,
+    TRANSACTIONAL,
+    header,
+    set_offset_and_epoch,
+    write_crc,
+)
 from loggos.streams.log.markers import Marker, marker_batch
 from loggos.streams.log.producers import Producers, SequenceError
 from loggos.streams.topics.settings import TopicSettings

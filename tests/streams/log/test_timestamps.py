@@ -8,7 +8,7 @@ import pytest
 from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.topic_config import LOG_APPEND_TIME
-from loggos.streams.log.batch import HEADER, BatchHeader, check_crc, header, write_crc
+from loggos.streams.log.batch_header import HEADER, BatchHeader, check_crc, header, write_crc
 from loggos.streams.log.timestamps import TimestampValidator
 from loggos.streams.topics.settings import TopicSettings
 from tests.streams.log.test_batch_validation import batch

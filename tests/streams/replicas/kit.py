@@ -7,14 +7,14 @@ from typing import Any, cast
 
 from loggos.base.events import RegistrationLive
 from loggos.base.state_machine import Command, Outcome
-from loggos.streams.log.batch import header
+from loggos.streams.log.batch_header import header
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import ACKS_ALL, AppendResult, LocalReplica
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.topics.commands import DATA, Topics
-from loggos.streams.topics.records import PartitionRow as Row
-from loggos.streams.topics.records import Replica, Topic
+from loggos.streams.topics.table_rows import PartitionRow as Row
+from loggos.streams.topics.table_rows import Replica, Topic
 from tests.streams.log.lives import Noon, batch
 from tests.streams.simulation.client import batch as sent
 

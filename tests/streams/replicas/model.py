@@ -21,7 +21,7 @@ from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch, truncation_offset
 from loggos.streams.topics.changes import ElectUnclean, ReassignPartition, TopicChanges
 from loggos.streams.topics.commands import DATA, IN_MEMORY, ChangeIsr, ElectLeaders, ReportLogEnd, Topics
-from loggos.streams.topics.records import BrokerRow, PartitionRow, Replica, Topic
+from loggos.streams.topics.table_rows import BrokerRow, PartitionRow, Replica, Topic
 from tests.streams.replicas.search import Broken
 
 NODES = (1, 2, 3)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.commands import ChangeIsr, Topics
-from loggos.streams.topics.records import PartitionRow, Replica, Topic
+from loggos.streams.topics.table_rows import PartitionRow, Replica, Topic
 from tests.streams.replicas.model import Lone, Model, Moving, Node
 
 

@@ -13,8 +13,8 @@ from loggos.streams.kafka.fetch import EARLIEST, LATEST, _find_offset
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.replicas.wire import LeaderLog
 from loggos.streams.topics.commands import DATA, ChangeIsr
-from loggos.streams.topics.records import Replica
 from loggos.streams.topics.settings import REPLICATED, SYNCED, TopicSettings
+from loggos.streams.topics.table_rows import Replica
 from tests.streams.log.lives import NOON_MS
 from tests.streams.replicas.kit import TOPIC, Node
 

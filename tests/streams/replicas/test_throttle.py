@@ -16,8 +16,8 @@ from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.throttle import FOLLOWER_RATE, LEADER_RATE, ReplicationThrottle, ThrottleRate, throttle_rates
 from loggos.streams.replicas.wire import COUNT, PartitionId, ReplicaFrame, decode_partition, encode_end
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import BrokerSettings, PartitionRow, Replica, Setting
 from loggos.streams.topics.settings import TopicSettings
+from loggos.streams.topics.table_rows import BrokerSettings, PartitionRow, Replica, Setting
 from tests.streams.log.lives import TOPIC, Home, Lives, append, flushed
 
 

@@ -9,13 +9,13 @@ import pytest
 
 from loggos.node.wire import frame
 from loggos.sim.environment.hosts import SimEnvironment
-from loggos.streams.log.batch import header, set_offset_and_epoch
+from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch, truncation_offset
 from loggos.streams.replicas.wire import LeaderLog, PartitionId, ReplicaFrame, encode_follows, encode_leader_log
-from loggos.streams.topics.records import PartitionRow as Row
-from loggos.streams.topics.records import Replica
+from loggos.streams.topics.table_rows import PartitionRow as Row
+from loggos.streams.topics.table_rows import Replica
 from tests.streams.log.lives import TOPIC, Home, Lives, batch, flushed, on_disk
 from tests.streams.log.test_compacted_for_long import compacted, fill
 from tests.streams.log.test_compaction import batch_of, put

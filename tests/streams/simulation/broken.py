@@ -13,7 +13,7 @@ from loggos.streams.groups.commands import Groups, OffsetCommit
 from loggos.streams.replicas.leader_state import LeaderState
 from loggos.streams.replicas.partition import ACKS_ALL, AppendCallback, AppendResult, LocalReplica
 from loggos.streams.state_machine import StreamsMachine
-from loggos.streams.topics.records import PartitionRow as Row
+from loggos.streams.topics.table_rows import PartitionRow as Row
 from tests.streams.replicas import planted
 from tests.streams.simulation.copying import CopyRun
 from tests.streams.simulation.reading import SleeperRun

@@ -12,8 +12,8 @@ from crc32c import crc32c
 from loggos.base.interfaces import Environment
 from loggos.protocols.kafka.codec import reader, writer
 from loggos.protocols.kafka.schema import messages
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, batches
-from loggos.streams.log.records import records_of as records_in
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, MAGIC, batches
+from loggos.streams.log.record_codec import records_of as records_in
 
 PORT: Final = 9092
 ANSWER_S: Final = 1.0  # that a client waits

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.streams.log.batch import TRANSACTIONAL
+from loggos.streams.log.batch_header import TRANSACTIONAL
 from loggos.streams.log.markers import Marker, marker_batch
-from loggos.streams.topics.records import RECOVERED_PRODUCERS, Counter
+from loggos.streams.topics.table_rows import RECOVERED_PRODUCERS, Counter
 from loggos.streams.transactions.commands import AddToTxn, EndTxn, InitProducer
-from loggos.streams.transactions.records import ProducerIdentity
+from loggos.streams.transactions.table_rows import ProducerIdentity
 from tests.streams.simulation.test_replication import Scene, until
 from tests.streams.transactions.test_wire import batch
 

@@ -24,7 +24,7 @@ from loggos.streams.topics.changes import (
 )
 from loggos.streams.topics.commands import DATA, IN_MEMORY, UNCLEAN, ChangeIsr, CreateTopic, DropTopic, ElectLeaders, ReportLogEnd
 from loggos.streams.topics.controller import LeaderBalancer, elections
-from loggos.streams.topics.records import BrokerRow, PartitionRow, Setting, Stall
+from loggos.streams.topics.table_rows import BrokerRow, PartitionRow, Setting, Stall
 from tests.base.machine_suite import CHECKS, Check, it_holds_nothing_at_first
 
 TOPIC = bytes(15) + b"t"

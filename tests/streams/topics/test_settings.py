@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.streams.topics.records import Setting
 from loggos.streams.topics.settings import (
     TOPIC_SETTINGS,
     InvalidSettingError,
@@ -14,6 +13,7 @@ from loggos.streams.topics.settings import (
     parse_value,
     settings_of,
 )
+from loggos.streams.topics.table_rows import Setting
 
 
 def test_a_topic_that_was_told_nothing_has_the_defaults() -> None:

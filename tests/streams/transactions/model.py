@@ -15,7 +15,7 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command
 from loggos.streams.groups.commands import Groups, OffsetCommit, PartitionOffset
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import PartitionRow, Topic
+from loggos.streams.topics.table_rows import PartitionRow, Topic
 from loggos.streams.transactions.commands import (
     LOCK_HOLDER,
     LOCK_PREFIX,
@@ -27,7 +27,7 @@ from loggos.streams.transactions.commands import (
     TxnOffsetCommit,
     unpack_identity,
 )
-from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.table_rows import ProducerIdentity, TransactionState
 from tests.streams.replicas.search import Broken
 
 SOURCE, COPY = bytes(16), b"\1" * 16

@@ -9,7 +9,7 @@ from loggos.base.ids import Index, Stamps
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import PartitionOffset
 from loggos.streams.transactions.commands import MarkersWritten, Transactions
-from loggos.streams.transactions.records import ProducerIdentity, TransactionRow, TransactionState
+from loggos.streams.transactions.table_rows import ProducerIdentity, TransactionRow, TransactionState
 
 
 class LateMarkers(Transactions):

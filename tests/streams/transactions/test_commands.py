@@ -14,7 +14,7 @@ from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import OffsetCommit, PartitionOffset
 from loggos.streams.groups.consumers.commands import BumpGroupEpoch
-from loggos.streams.groups.consumers.records import ConsumerMember
+from loggos.streams.groups.consumers.table_rows import ConsumerMember
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.commands import DATA, CreateTopic, DropTopic
 from loggos.streams.transactions.commands import (
@@ -32,7 +32,7 @@ from loggos.streams.transactions.commands import (
     TxnOffsetCommit,
     unpack_identity,
 )
-from loggos.streams.transactions.records import ConnectionId, ProducerIdentity, TransactionRow, TransactionState
+from loggos.streams.transactions.table_rows import ConnectionId, ProducerIdentity, TransactionRow, TransactionState
 from loggos.streams.transactions.timeouts import overdue
 from tests.base.machine_suite import CHECKS, Check
 from tests.streams.groups.kit import TOPIC, driver, machine_of

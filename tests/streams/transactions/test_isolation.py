@@ -10,12 +10,12 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader, header
+from loggos.streams.log.batch_header import CONTROL, TRANSACTIONAL, BatchHeader, header
 from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch, marker_of
 from loggos.streams.log.producers import Aborted, Producers
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 from loggos.streams.transactions.commands import AbortTimedOut, AddToTxn, EndTxn, MarkersWritten
-from loggos.streams.transactions.records import ProducerIdentity, TransactionState
+from loggos.streams.transactions.table_rows import ProducerIdentity, TransactionState
 from tests.streams.transactions.test_commands import P0, P1, Log
 
 PLACES: Final = (P0, P1)

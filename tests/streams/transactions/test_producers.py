@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from loggos.protocols.kafka.errors import Code
 from loggos.sim.environment.hosts import SimEnvironment
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, TRANSACTIONAL, BatchHeader, header, write_crc
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, MAGIC, TRANSACTIONAL, BatchHeader, header, write_crc
 from loggos.streams.log.producer_recovery import rebuild_producers
 from loggos.streams.log.producers import BatchMetadata, Producers, SequenceError
 from loggos.streams.log.store import PartitionStore

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.log.batch import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, write_crc
+from loggos.streams.log.batch_header import CONTROL, HEADER, HEADER_BYTES, LENGTH_AT, MAGIC, TRANSACTIONAL, write_crc
 from loggos.testing import Cluster
 from tests.streams.kafka.raw import PATIENCE_S, Raw
 from tests.streams.kafka.running import catch_up

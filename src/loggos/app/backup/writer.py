@@ -27,12 +27,12 @@ from loggos.app.backup.state_machine import BackupsStateMachine
 from loggos.app.backup.verify_and_prune import Progress, no_progress
 from loggos.base.state_machine import TableStateMachine
 from loggos.base.table import Record, Table
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.restore import stored_size
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
 from loggos.streams.backup import PartitionCut
-from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
+from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, check_crc
 
 Row = TypeVar("Row", bound=Record)
 

@@ -41,8 +41,8 @@ from loggos.protocols.kafka.topic_config import COMPACT
 from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import Topic
 from loggos.streams.topics.settings import settings_of
+from loggos.streams.topics.table_rows import Topic
 
 ERASURE_LEVEL: Final = 5
 RESEND_S: Final = 1.0

@@ -34,7 +34,7 @@ from loggos.protocols.kafka.codec import put_varint, writer
 from loggos.streams.broker import Broker
 from loggos.streams.broker_racks import REPLICAS
 from loggos.streams.kafka.server import KafkaServer
-from loggos.streams.log.batch import HEADER
+from loggos.streams.log.batch_header import HEADER
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.creation import TopicSpec
 

@@ -22,9 +22,9 @@ from loggos.base.limits import BARRIER_PARTIES_MAX
 from loggos.client.connection.driver import Driver, run_sync
 from loggos.client.connection.retry import with_retry
 from loggos.client.errors import BarrierTimeout, LockLost, OutcomeUnknown
-from loggos.client.locking.acquisition import LockQueue
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.held import BaseHeld
+from loggos.client.locking.lock_algorithm import LockQueue
 from loggos.client.locking.lock_node import LockNode, QueueWaiter, child_path
 from loggos.client.locking.node_names import NodeNaming
 from loggos.client.locking.with_blocks import BlockTracker

@@ -9,10 +9,10 @@ from __future__ import annotations
 from loggos.client.connection.awaitable_context import AwaitableContext
 from loggos.client.connection.driver import run_sync
 from loggos.client.connection.retry import read_with_retry
-from loggos.client.locking.acquisition import Contender as Contender
-from loggos.client.locking.acquisition import LockQueue
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.held import AsyncHeld, Held
+from loggos.client.locking.lock_algorithm import Contender as Contender
+from loggos.client.locking.lock_algorithm import LockQueue
 from loggos.client.locking.node_names import KAZOO, NodeNaming
 from loggos.client.locking.with_blocks import AsyncAcquirable, SyncAcquirable
 from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout, parse_timeout

@@ -32,11 +32,11 @@ from loggos.client.connection.driver import Wakeup, run_sync
 from loggos.client.connection.retry import with_retry
 from loggos.client.connection.server_errors import explain_error, explain_write_error
 from loggos.client.errors import ConnectError, LockTimeout, OutcomeUnknown, Unreachable
-from loggos.client.locking.acquisition import LockQueue
 from loggos.client.locking.containers import ensure_container
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.guarded import first_failure, oversize_reason
 from loggos.client.locking.held import BaseHeld
+from loggos.client.locking.lock_algorithm import LockQueue
 from loggos.client.locking.lock_node import LockNode
 from loggos.client.locking.node_names import KAZOO, NodeNaming
 from loggos.client.recipes.exactly_once import WriteMarker

@@ -23,9 +23,9 @@ from loggos.client.connection.awaitable_context import AwaitableContext
 from loggos.client.connection.driver import Driver, run_sync
 from loggos.client.connection.retry import read_with_retry
 from loggos.client.errors import LockTimeout, Unreachable
-from loggos.client.locking.acquisition import Contender, LockQueue
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.held import AsyncHeld, BaseHeld, Held
+from loggos.client.locking.lock_algorithm import Contender, LockQueue
 from loggos.client.locking.lock_node import LockNode, QueueWaiter
 from loggos.client.locking.node_names import CURATOR, KAZOO, NodeNaming, is_ahead
 from loggos.client.locking.with_blocks import AsyncAcquirable, SyncAcquirable

@@ -143,7 +143,7 @@ async def issue_token(call: Call, arguments: TokenRequest) -> dict[str, Any]:
     """Return a join token, this node's console address, and when the token expires in milliseconds since 1970."""
     node = call.node
     authorities = secrets_of(node).authorities()
-    if len(authorities) > 1:  # whoever has the former CA's key can still sign in, and could keep a token for the next one
+    if len(authorities) > 1:  # a holder of the former CA's key can still sign in, and could keep a token for the next one
         raise ApiError("the cluster's CA is being replaced: run `loggos secure rotate-ca --finish` first", 409)
     fingerprint = authorities[0].fingerprint
     replaced = arguments.replaces or MemberId(0, 0)

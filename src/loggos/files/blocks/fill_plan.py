@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from loggos.files.blocks import placement
-from loggos.files.blocks.records import Block, DataNodes
+from loggos.files.blocks.table_rows import Block, DataNodes
 
 
 class SharePlan:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from loggos.base.table import Table
 from loggos.files.blocks import extents, placement
-from loggos.files.blocks.records import AdminState, Block, DataNode, DataNodes
+from loggos.files.blocks.table_rows import AdminState, Block, DataNode, DataNodes
 from loggos.files.commands import (
     ChangeHandlers,
     ChangeOrigin,

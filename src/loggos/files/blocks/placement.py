@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 
-from loggos.files.blocks.records import AdminState, Block, DataNode, DataNodes
+from loggos.files.blocks.table_rows import AdminState, Block, DataNode, DataNodes
 
 
 def _rank(seed: int, node: int) -> bytes:

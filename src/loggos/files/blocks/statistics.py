@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 
 
 class BlockStatistics:

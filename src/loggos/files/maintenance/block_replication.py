@@ -19,8 +19,8 @@ from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import Index
 from loggos.base.state_machine import Command
 from loggos.files.blocks import placement
-from loggos.files.blocks.records import Block
 from loggos.files.blocks.statistics import BlockStatistics
+from loggos.files.blocks.table_rows import Block
 from loggos.files.commands import JoinStore, ReplicaCopied, SealBlock, SetFilling, SetFull, TrimReplicas
 from loggos.files.context import paced
 from loggos.files.errors import FilesError

@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from loggos.files.blocks import extents, placement
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.commands import AcquireLease, ReleaseLease, RelocateExtents
 from loggos.files.context import paced
 from loggos.files.errors import FilesError
@@ -29,7 +29,7 @@ from loggos.files.limits import (
     MERGE_PACKETS_MAX,
     REPACK_BATCH_FILES,
 )
-from loggos.files.namespace.records import File, Leaf, name_of, name_prefix, value_of
+from loggos.files.namespace.inodes import File, Leaf, name_of, name_prefix, value_of
 from loggos.files.namespace.tree import ResolvedPath
 from loggos.files.service import FileService
 from loggos.files.store import block_format

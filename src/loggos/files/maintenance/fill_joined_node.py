@@ -11,7 +11,7 @@ from collections import Counter
 
 from loggos.files.blocks import placement
 from loggos.files.blocks.fill_plan import SharePlan
-from loggos.files.blocks.records import AdminState
+from loggos.files.blocks.table_rows import AdminState
 from loggos.files.commands import MoveReplica, SetFilling
 from loggos.files.context import paced
 from loggos.files.limits import MOVES_MAX, SHARE_BLOCKS_PER_MS, SHARE_CHECK_MS

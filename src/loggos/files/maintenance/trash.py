@@ -15,7 +15,7 @@ from typing import Final
 from loggos.files.commands import Caller, Delete, Rename, UserChange
 from loggos.files.context import paced
 from loggos.files.namespace import traversal
-from loggos.files.namespace.records import Directory
+from loggos.files.namespace.inodes import Directory
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.service import FileService
 

@@ -12,7 +12,7 @@ from typing import Final
 from loggos.files.commands import AclEdit, Caller
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import ACL_ENTRIES_MAX
-from loggos.files.namespace.records import STICKY, Directory, Inode
+from loggos.files.namespace.inodes import STICKY, Directory, Inode
 
 Principal = tuple[str, str]  # kind, name
 AclEntries = dict[Principal, int]

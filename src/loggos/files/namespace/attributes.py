@@ -18,7 +18,7 @@ from loggos.files.commands import (
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import XATTRS_MAX
 from loggos.files.namespace import acls, checks
-from loggos.files.namespace.records import STICKY, Directory, Inode
+from loggos.files.namespace.inodes import STICKY, Directory, Inode
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 

@@ -11,7 +11,7 @@ from loggos.files.commands import GRANT_HOLDERS, Caller
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
 from loggos.files.limits import CHILDREN_MAX, NAME_BYTES_MAX
 from loggos.files.namespace import acls, paths
-from loggos.files.namespace.records import STICKY, Directory, File, Inode
+from loggos.files.namespace.inodes import STICKY, Directory, File, Inode
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 READ, WRITE, EXECUTE = 4, 2, 1

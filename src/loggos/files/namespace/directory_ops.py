@@ -8,8 +8,8 @@ from loggos.files.commands import Caller, ChangeHandlers, ChangeOrigin, Delete, 
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.ids import IdAllocator
 from loggos.files.namespace import acls, checks, paths
+from loggos.files.namespace.inodes import STICKY, Directory, Inode, usage
 from loggos.files.namespace.leases import LeaseManager
-from loggos.files.namespace.records import STICKY, Directory, Inode, usage
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 

@@ -30,8 +30,8 @@ from loggos.files.ids import IdAllocator
 from loggos.files.limits import CHILDREN_MAX, EXTENTS_MAX, NAME_BYTES_MAX
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.directory_ops import DirectoryOps
+from loggos.files.namespace.inodes import Directory, File, name_prefix, usage
 from loggos.files.namespace.leases import LeaseManager, WriteLease
-from loggos.files.namespace.records import Directory, File, name_prefix, usage
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 _RESERVED_PREFIXES: Final = {name_prefix(name) for name in ("", paths.SNAPSHOTS, paths.RESERVED)}

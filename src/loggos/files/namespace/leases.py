@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
 from loggos.files.blocks.manager import BlockManager
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.commands import AcquireLease, AllocateBlock, ChangeHandlers, ChangeOrigin, ReleaseLease
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.ids import IdAllocator
 from loggos.files.namespace import paths
-from loggos.files.namespace.records import File
+from loggos.files.namespace.inodes import File
 from loggos.files.namespace.tree import InodeTree
 
 

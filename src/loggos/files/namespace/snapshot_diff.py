@@ -12,7 +12,7 @@ from typing import NamedTuple
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import DIFF_ENTRIES_MAX
 from loggos.files.namespace import paths, traversal
-from loggos.files.namespace.records import Directory, File, Inode
+from loggos.files.namespace.inodes import Directory, File, Inode
 from loggos.files.namespace.tree import InodeTree
 
 

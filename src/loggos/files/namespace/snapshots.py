@@ -20,7 +20,7 @@ from loggos.files.commands import (
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import SNAPSHOTS_MAX, SNAPSHOTTABLE_DIRECTORIES_MAX
 from loggos.files.namespace import checks, paths
-from loggos.files.namespace.records import Directory, Inode
+from loggos.files.namespace.inodes import Directory, Inode
 from loggos.files.namespace.tree import InodeTree
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from loggos.files.limits import SLICE_ITEMS
 from loggos.files.namespace import paths
-from loggos.files.namespace.records import Directory, Inode
+from loggos.files.namespace.inodes import Directory, Inode
 from loggos.files.namespace.tree import InodeTree
 
 

@@ -25,7 +25,7 @@ from loggos.files.blocks.manager import BlockManager
 from loggos.files.ids import ROOT, IdAllocator
 from loggos.files.limits import LEAF_BYTES_MAX, LEAF_ENTRIES_MAX, SWEEP_ITEMS
 from loggos.files.namespace import paths
-from loggos.files.namespace.records import (
+from loggos.files.namespace.inodes import (
     Directory,
     File,
     Inode,

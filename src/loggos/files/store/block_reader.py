@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from typing import cast
 
 from loggos.base.interfaces import Buffer
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.change_sender import ChangeSender
 from loggos.files.commands import ReportCorrupt
 from loggos.files.context import FilesContext

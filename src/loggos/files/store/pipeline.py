@@ -17,7 +17,7 @@ from typing import ClassVar
 
 from loggos.base.interfaces import Buffer
 from loggos.files.blocks import placement
-from loggos.files.blocks.records import AdminState
+from loggos.files.blocks.table_rows import AdminState
 from loggos.files.change_sender import ChangeSender
 from loggos.files.commands import AllocateBlock, CommitBlock
 from loggos.files.context import BLOCKS, FilesContext, address_of

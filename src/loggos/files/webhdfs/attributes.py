@@ -15,7 +15,7 @@ from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import NAME_BYTES_MAX, XATTR_BYTES_MAX
 from loggos.files.namespace import checks
 from loggos.files.namespace.attributes import check_xattr, may_access_xattr
-from loggos.files.namespace.records import STICKY
+from loggos.files.namespace.inodes import STICKY
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
 from loggos.files.webhdfs.http import HttpResponse
 

@@ -15,7 +15,7 @@ from loggos.files.commands import Caller
 from loggos.files.context import FilesConfig
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import NAME_BYTES_MAX
-from loggos.files.namespace.records import SUPERGROUP
+from loggos.files.namespace.inodes import SUPERGROUP
 from loggos.files.webhdfs.call import outside_domain
 from loggos.node.config import parse_ip
 

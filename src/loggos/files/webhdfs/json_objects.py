@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from loggos.files.blocks import extents, placement
-from loggos.files.blocks.records import Block
+from loggos.files.blocks.table_rows import Block
 from loggos.files.context import BLOCKS, WEBHDFS, address_of
 from loggos.files.ids import ROOT
-from loggos.files.namespace.records import Directory, File, Inode
+from loggos.files.namespace.inodes import Directory, File, Inode
 from loggos.files.service import FileService
 from loggos.node.config import parse_address
 

@@ -15,7 +15,7 @@ from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import LISTING_ENTRIES
 from loggos.files.maintenance import trash
 from loggos.files.namespace import acls, checks, paths
-from loggos.files.namespace.records import Directory, File, Inode, name_prefix, usage
+from loggos.files.namespace.inodes import Directory, File, Inode, name_prefix, usage
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.webhdfs import json_objects

@@ -15,7 +15,7 @@ from loggos.files.commands import GRANT_HOLDERS, Caller
 from loggos.files.context import WEBHDFS, FilesContext
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import SIGN_IN_REUSE_MS
-from loggos.files.namespace.records import SUPERGROUP
+from loggos.files.namespace.inodes import SUPERGROUP
 from loggos.files.webhdfs import tokens
 from loggos.files.webhdfs.call import WebHdfsCall
 from loggos.files.webhdfs.http import HttpConnection

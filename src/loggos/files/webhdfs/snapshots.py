@@ -9,7 +9,7 @@ from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import LISTING_ENTRIES, NAME_BYTES_MAX, SNAPSHOTS_MAX
 from loggos.files.namespace import checks, paths, traversal
-from loggos.files.namespace.records import Directory
+from loggos.files.namespace.inodes import Directory
 from loggos.files.namespace.snapshot_diff import SnapshotDiff
 from loggos.files.webhdfs import json_objects
 from loggos.files.webhdfs.call import EMPTY, Operations, WebHdfsCall, json

@@ -7,7 +7,7 @@ from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import CONCAT_SOURCES_MAX, REPLICATION_MAX
 from loggos.files.namespace import checks, paths, traversal
-from loggos.files.namespace.records import STICKY, Directory, File
+from loggos.files.namespace.inodes import STICKY, Directory, File
 from loggos.files.webhdfs.call import EMPTY, SHORT_MAX, Operations, WebHdfsCall, boolean, invalid_parameter
 from loggos.files.webhdfs.http import HttpResponse
 

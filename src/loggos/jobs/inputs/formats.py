@@ -20,7 +20,7 @@ from loggos.jobs.directories import resolve_url
 from loggos.jobs.inputs import text, topics
 from loggos.jobs.limits import BLOCK_BYTES, BLOCK_ROWS, RECORD_BYTES_MAX
 from loggos.jobs.records import InputRange, JobError
-from loggos.lib.tabular.records import BadRecord, CsvOptions, RecordReader
+from loggos.lib.tabular.row_dicts import BadRecord, CsvOptions, RecordReader
 
 INTERMEDIATE: Final = "passed"  # the format of the previous step's output
 LINES: Final = ("text", "bytes", "jsonl")

@@ -27,7 +27,7 @@ from loggos.jobs.output_formats import ENCODERS, Encoder, plain_lines
 from loggos.jobs.records import MAP, JobError
 from loggos.jobs.shipping import pickle_by_value
 from loggos.jobs.steps.pair_shuffle import HotKeys, MapOutputCollector, merge_in_passes, require_pair, stable_key_bytes
-from loggos.lib.tabular.records import BadRecord
+from loggos.lib.tabular.row_dicts import BadRecord
 
 _MAPPERS: Final = ("map", "map_keys", "map_block", "map_batch")
 _SHUFFLING: Final = ("map_keys", "combine", "partition", "sort", "reduce", "reducers")

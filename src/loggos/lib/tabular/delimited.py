@@ -6,7 +6,7 @@ Cells are returned as they stand. Two things that a file does not declare are de
 - Tab-separated values have no quoting (IANA's text/tab-separated-values), yet Excel, pandas and Python's csv module do quote
   them. So in such a file a quotation mark is an ordinary character, until the file shows that its writer quotes.
 
-`records.py` turns the rows into dicts, and `sheet.py` into columns of measurements.
+`row_dicts.py` turns the rows into dicts, and `sheet.py` into columns of measurements.
 """
 
 from __future__ import annotations

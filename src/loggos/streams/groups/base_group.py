@@ -18,7 +18,7 @@ from typing import Final
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import Groups
-from loggos.streams.groups.records import Group
+from loggos.streams.groups.table_rows import Group
 
 NEVER_MS: Final = 1 << 62
 

@@ -28,7 +28,7 @@ from loggos.streams.groups.base_group import NEVER_MS, BaseGroup
 from loggos.streams.groups.classic_messages import JoinRequest, JoinResult, MemberIdentity, SyncRequest, SyncResult
 from loggos.streams.groups.commands import AssignPartitions, Groups, ReplaceStaticMember, StartGeneration
 from loggos.streams.groups.member import ClassicMember
-from loggos.streams.groups.records import Member
+from loggos.streams.groups.table_rows import Member
 
 
 class ClassicGroupState(Enum):

@@ -21,9 +21,9 @@ from loggos.base.table import Record, Table
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.coordinator_lookup import coordinator_for
 from loggos.streams.groups.consumers.commands import ConsumerGroups
-from loggos.streams.groups.records import Group, GroupType, Member, MemberKey, Offset, OffsetKey, Rebalance, with_rebalance
+from loggos.streams.groups.table_rows import Group, GroupType, Member, MemberKey, Offset, OffsetKey, Rebalance, with_rebalance
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import TopicId
+from loggos.streams.topics.table_rows import TopicId
 
 
 class StartGeneration(Command, frozen=True, tag=20):

@@ -25,8 +25,8 @@ from loggos.streams.groups.commands import OffsetCommit
 from loggos.streams.groups.commit_batcher import OffsetCommitBatcher
 from loggos.streams.groups.consumers.group import ConsumerGroup, ConsumerHeartbeat, HeartbeatResult
 from loggos.streams.groups.consumers.patterns import PatternCache
-from loggos.streams.groups.records import GroupType, Member
-from loggos.streams.topics.records import TopicId
+from loggos.streams.groups.table_rows import GroupType, Member
+from loggos.streams.topics.table_rows import TopicId
 
 if TYPE_CHECKING:
     from loggos.streams.broker import BrokerContext

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.classic_messages import JoinRequest, JoinResult, SyncResult
-from loggos.streams.groups.records import Member
+from loggos.streams.groups.table_rows import Member
 
 
 class ClassicMember:

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 from loggos.base.limits import KAFKA_FRAME_BYTES_MAX
 from loggos.streams.broker import Broker
 from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_NAMES, BROKER_SETTINGS
-from loggos.streams.topics.records import Setting
 from loggos.streams.topics.settings import INT_MAX, TOPIC_SETTINGS, Range, SettingDefinition
+from loggos.streams.topics.table_rows import Setting
 
 
 class ConfigSource(IntEnum):

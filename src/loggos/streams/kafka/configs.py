@@ -20,8 +20,8 @@ from loggos.streams.kafka.config_entries import broker_configs, cluster_default_
 from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_SETTINGS, check_broker_settings
 from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
 from loggos.streams.topics.commands import topic_name_error
-from loggos.streams.topics.records import Setting, Topic
 from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, SettingDefinition, check_topic_settings
+from loggos.streams.topics.table_rows import Setting, Topic
 
 # (current settings, requested changes, definitions) → the resulting settings
 Change = Callable[[tuple[Setting, ...], Iterable[Any], Mapping[str, SettingDefinition]], Iterable[tuple[str, str | None]]]

@@ -8,8 +8,8 @@ from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
 from loggos.streams.groups.consumers.group import JOIN_EPOCH, STATIC_LEAVE_EPOCH, ConsumerHeartbeat
-from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, group_by_topic
-from loggos.streams.groups.records import GroupType
+from loggos.streams.groups.consumers.table_rows import ConsumerMember, TopicPartitions, group_by_topic
+from loggos.streams.groups.table_rows import GroupType
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.group_admin import OPERATIONS
 

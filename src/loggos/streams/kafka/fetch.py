@@ -14,7 +14,7 @@ from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.fetch_codec import write_response
 from loggos.streams.kafka.lookup import MISSING, TOPIC_IDS_FROM, find_replica
-from loggos.streams.log.batch import HEADER_BYTES, CorruptRecordsError
+from loggos.streams.log.batch_header import HEADER_BYTES, CorruptRecordsError
 from loggos.streams.log.segment_reader import ReadResult
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch, epoch_at

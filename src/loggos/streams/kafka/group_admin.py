@@ -12,7 +12,7 @@ from loggos.protocols.kafka.schema import messages
 from loggos.streams.broker import Broker
 from loggos.streams.groups.classic import ClassicGroupState
 from loggos.streams.groups.commands import DeleteOffsets, DropGroup
-from loggos.streams.groups.records import GroupType, Member, Offset
+from loggos.streams.groups.table_rows import GroupType, Member, Offset
 from loggos.streams.kafka.apis import Api, Request, Response
 
 CONSUMER_PROTOCOL: Final = "consumer"  # the protocol type whose metadata lists the subscribed topics

@@ -16,7 +16,7 @@ from loggos.streams.kafka.addresses import BrokerEndpoint, broker_endpoints
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.topics.commands import topic_name_error
 from loggos.streams.topics.creation import TopicSpec
-from loggos.streams.topics.records import PartitionRow, Topic
+from loggos.streams.topics.table_rows import PartitionRow, Topic
 
 _NO_ID: Final = bytes(UUID_BYTES)
 _NOT_REQUESTED: Final = -(1 << 31)

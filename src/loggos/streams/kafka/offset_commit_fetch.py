@@ -10,7 +10,7 @@ from loggos.base.limits import OFFSET_METADATA_BYTES_MAX
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
 from loggos.streams.groups.commands import OffsetCommit, PartitionOffset
-from loggos.streams.groups.records import GroupType, Offset, OffsetKey
+from loggos.streams.groups.table_rows import GroupType, Offset, OffsetKey
 from loggos.streams.kafka.apis import Api, Request, Response
 
 _NONE = {"committed_offset": -1, "committed_leader_epoch": -1, "metadata": ""}

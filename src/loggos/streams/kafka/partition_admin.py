@@ -16,7 +16,7 @@ from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.replicas.partition import LocalReplica as Replica
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.changes import DeleteBefore, ElectPreferred, ElectUnclean, ReassignPartition
-from loggos.streams.topics.records import PartitionRow
+from loggos.streams.topics.table_rows import PartitionRow
 
 HIGH_WATERMARK: Final = -1  # in place of an offset in DeleteRecords
 DONE: Final = {"error_code": Code.NONE, "error_message": None}

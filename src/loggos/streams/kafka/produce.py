@@ -13,7 +13,7 @@ from loggos.streams.kafka.lookup import TOPIC_IDS_FROM, find_replica
 from loggos.streams.kafka.produce_codec import PartitionData, read_request, write_response
 from loggos.streams.kafka.sampled_validation import Validator
 from loggos.streams.kafka.unknown_producers import FirstBatches
-from loggos.streams.log.batch import CODECS, BatchHeader, CorruptRecordsError, header
+from loggos.streams.log.batch_header import CODECS, BatchHeader, CorruptRecordsError, header
 from loggos.streams.replicas.partition import AppendCallback, AppendResult, LocalReplica
 from loggos.streams.transactions.verification import is_transactional
 

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 from loggos.base.interfaces import Clock
 from loggos.base.limits import CHECKED_RECORDS_MAX, VALIDATION_BURST_S, VALIDATION_CONNECTION_S, VALIDATION_CPU_SHARE
 from loggos.protocols.kafka.errors import Code, KafkaError
-from loggos.streams.log.batch import CODECS, HEADER_BYTES, BatchHeader, CorruptRecordsError
+from loggos.streams.log.batch_header import CODECS, HEADER_BYTES, BatchHeader, CorruptRecordsError
 from loggos.streams.log.batch_validation import decode, validate_batch
 from loggos.streams.log.compression import DecompressedTooLarge, has_codecs, has_linked_blocks
 from loggos.streams.topics.settings import FULL, TopicSettings

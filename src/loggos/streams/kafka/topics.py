@@ -13,7 +13,7 @@ from loggos.streams.kafka.config_entries import topic_configs
 from loggos.streams.kafka.throttling import MUTATIONS
 from loggos.streams.topics.commands import DropTopic
 from loggos.streams.topics.creation import TopicSpec
-from loggos.streams.topics.records import Topic
+from loggos.streams.topics.table_rows import Topic
 
 
 async def create_topics(broker: Broker, request: Request) -> Response:

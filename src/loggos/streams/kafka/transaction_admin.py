@@ -9,8 +9,8 @@ from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
 from loggos.streams.coordinator_lookup import coordinator_for
 from loggos.streams.kafka.apis import Api, Request, Response
-from loggos.streams.topics.records import Topic
-from loggos.streams.transactions.records import TransactionState
+from loggos.streams.topics.table_rows import Topic
+from loggos.streams.transactions.table_rows import TransactionState
 
 _NAMES = {
     TransactionState.EMPTY: "Empty",

@@ -10,8 +10,8 @@ from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
 from loggos.streams.groups.commands import OffsetCommit, PartitionOffset
 from loggos.streams.kafka.apis import Api, Request, Response
-from loggos.streams.topics.records import PartitionKey
-from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
+from loggos.streams.topics.table_rows import PartitionKey
+from loggos.streams.transactions.table_rows import ConnectionId, ProducerIdentity
 
 FENCED_FROM = 2  # the first version whose clients know PRODUCER_FENCED, except for InitProducerId
 INIT_FENCED_FROM = 4  # the same for InitProducerId

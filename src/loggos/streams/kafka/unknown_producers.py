@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from loggos.base.limits import REJECTED_PRODUCERS_MAX
-from loggos.streams.log.batch import BatchHeader
+from loggos.streams.log.batch_header import BatchHeader
 
 _Key = tuple[str | bytes, int, int, int]  # topic name or id, partition, producer id, producer epoch
 

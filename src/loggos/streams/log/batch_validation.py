@@ -15,7 +15,7 @@ from typing import Final
 from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.topic_config import COMPACT, FOREVER
-from loggos.streams.log.batch import (
+from loggos.streams.log.batch_header import (
     CODECS,
     HEADER,
     HEADER_BYTES,
@@ -27,7 +27,7 @@ from loggos.streams.log.batch import (
     write_crc,
 )
 from loggos.streams.log.compression import check_magic, decompress, has_codecs
-from loggos.streams.log.records import BatchRecord, check_records, recompress, records_of
+from loggos.streams.log.record_codec import BatchRecord, check_records, recompress, records_of
 from loggos.streams.topics.settings import FULL, UNCOMPRESSED, TopicSettings
 
 _MAGIC_AT: Final = 16  # the same in all formats

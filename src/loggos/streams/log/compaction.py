@@ -35,11 +35,11 @@ from loggos.base.limits import (
     STREAMS_READ_BYTES,
 )
 from loggos.protocols.kafka.topic_config import COMPACT, DELETE
-from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, header
+from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, header
 from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.markers import marker_of
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.records import BatchRecord, records_of, with_records
+from loggos.streams.log.record_codec import BatchRecord, records_of, with_records
 from loggos.streams.log.segment import CompactionPass, Segment, SegmentName
 from loggos.streams.log.segment_manager import SegmentManager
 from loggos.streams.log.writer import PartitionWriter

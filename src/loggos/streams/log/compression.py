@@ -7,7 +7,7 @@ from importlib.util import find_spec
 from typing import Any, Final
 
 from loggos.base.interfaces import Buffer
-from loggos.streams.log.batch import CODECS, CorruptRecordsError
+from loggos.streams.log.batch_header import CODECS, CorruptRecordsError
 
 _XERIAL: Final = b"\x82SNAPPY\x00"  # Java's Snappy framing: two i32 versions follow, then blocks with an i32 length
 _XERIAL_BYTES: Final = 16

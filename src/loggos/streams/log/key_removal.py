@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import COMPACTED_RECORDS, STREAMS_READ_BYTES
-from loggos.streams.log.batch import BatchHeader, batches
+from loggos.streams.log.batch_header import BatchHeader, batches
 from loggos.streams.log.compaction import Compaction, rewritten_batch
 from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.log.records import BatchRecord, has_headers, records_of
+from loggos.streams.log.record_codec import BatchRecord, has_headers, records_of
 from loggos.streams.log.segment import Segment
 from loggos.streams.log.segment_manager import SegmentManager
 from loggos.streams.log.writer import PartitionWriter

@@ -10,7 +10,7 @@ import struct
 from typing import Final, NamedTuple
 
 from loggos.base.interfaces import Buffer
-from loggos.streams.log.batch import (
+from loggos.streams.log.batch_header import (
     CONTROL,
     HEADER,
     HEADER_BYTES,

@@ -19,10 +19,10 @@ from typing import Final, NamedTuple
 
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import UNSYNCED_BATCHES_MAX, UNSYNCED_BYTES_MAX
-from loggos.streams.log.batch import BatchHeader, header
+from loggos.streams.log.batch_header import BatchHeader, header
 from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.producers import Producers
-from loggos.streams.log.records import records_of
+from loggos.streams.log.record_codec import records_of
 from loggos.streams.log.segment import CompactionPass, Segment, SegmentName
 from loggos.streams.log.segment_reader import ReadResult, SegmentReader
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 
 from loggos.base.limits import STREAMS_READ_BYTES
-from loggos.streams.log.batch import batches
+from loggos.streams.log.batch_header import batches
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producers import Producers
 

@@ -27,7 +27,7 @@ from loggos.base.limits import PRODUCER_CHANGES_MAX, TRANSACTIONS_UNREPLICATED_M
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.aborted import Aborted as Aborted
 from loggos.streams.log.aborted import AbortedIndex
-from loggos.streams.log.batch import CONTROL, TRANSACTIONAL, BatchHeader
+from loggos.streams.log.batch_header import CONTROL, TRANSACTIONAL, BatchHeader
 from loggos.streams.log.markers import marker_of
 
 BATCHES_KEPT: Final = 5

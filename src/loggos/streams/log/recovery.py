@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from loggos.base.errors import DamageError
 from loggos.base.interfaces import Buffer, File
 from loggos.base.limits import STREAMS_READ_BYTES
-from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
+from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, check_crc
 from loggos.streams.log.checkpoint import PartitionCheckpoint
 from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.partition_log import PartitionLog

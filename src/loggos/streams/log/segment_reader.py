@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import STREAMS_BATCH_BYTES_MAX, STREAMS_INDEX_BYTES
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, LENGTH_AT, PREFIX, BatchHeader, CorruptRecordsError, header
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, LENGTH_AT, PREFIX, BatchHeader, CorruptRecordsError, header
 from loggos.streams.log.file_cache import FileCache
 from loggos.streams.log.segment import INDEX, Segment, SegmentIndex, decode_index
 

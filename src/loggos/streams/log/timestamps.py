@@ -10,7 +10,7 @@ from loggos.base.interfaces import Clock
 from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.topic_config import FOREVER, LOG_APPEND_TIME
-from loggos.streams.log.batch import BatchHeader, set_log_append_time
+from loggos.streams.log.batch_header import BatchHeader, set_log_append_time
 from loggos.streams.log.batch_validation import checked_records, with_max_timestamp
 from loggos.streams.log.compression import has_codecs
 from loggos.streams.topics.settings import TopicSettings

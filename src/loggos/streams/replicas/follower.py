@@ -21,7 +21,7 @@ from loggos.base.interfaces import Buffer
 from loggos.base.limits import REPLICA_FRAME_BYTES_MAX
 from loggos.node.bulk_frames import BulkFrameReader
 from loggos.node.wire import frame
-from loggos.streams.log.batch import BatchHeader, CorruptRecordsError, batches, check_crc
+from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, check_crc
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.wire import (
@@ -37,7 +37,7 @@ from loggos.streams.replicas.wire import (
     decode_partition,
     encode_end,
 )
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Container
 
 from loggos.streams.replicas.watermark_and_truncation import may_join, watermark
 from loggos.streams.topics.commands import ChangeIsr, Topics
-from loggos.streams.topics.records import PartitionRow, Replica
+from loggos.streams.topics.table_rows import PartitionRow, Replica
 
 
 class LeaderState:

@@ -30,7 +30,7 @@ from loggos.base.limits import (
     REPLICA_WINDOW_BYTES,
 )
 from loggos.node.wire import FrameReader, frame
-from loggos.streams.log.batch import CorruptRecordsError, batches, check_crc
+from loggos.streams.log.batch_header import CorruptRecordsError, batches, check_crc
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.wire import (
     PROTOCOL,
@@ -43,7 +43,7 @@ from loggos.streams.replicas.wire import (
     encode_follows,
     encode_leader_log,
 )
-from loggos.streams.topics.records import PartitionKey, Replica
+from loggos.streams.topics.table_rows import PartitionKey, Replica
 
 logger = logging.getLogger(__name__)
 

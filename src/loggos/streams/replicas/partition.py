@@ -20,7 +20,7 @@ from loggos.base.limits import PARTITION_REVIEW_MS, REPLICA_LAG_CHECKS_MAX, REPL
 from loggos.base.state_machine import Command, Outcome
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.topic_config import COMPACT
-from loggos.streams.log.batch import LOG_TIME, BatchHeader, batches, header, set_offset_and_epoch
+from loggos.streams.log.batch_header import LOG_TIME, BatchHeader, batches, header, set_offset_and_epoch
 from loggos.streams.log.batch_validation import recompress_for_topic, validate_batch
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producers import SequenceError
@@ -34,9 +34,9 @@ from loggos.streams.replicas.watermark_and_truncation import truncation_offset
 from loggos.streams.replicas.wire import LeaderLog, PartitionId
 from loggos.streams.topics.changes import STALLS_LEVEL, ReportStalls
 from loggos.streams.topics.commands import ReportLogEnd, Topics
-from loggos.streams.topics.records import PartitionRow as Row
-from loggos.streams.topics.records import Replica, Stall
 from loggos.streams.topics.settings import PRODUCER
+from loggos.streams.topics.table_rows import PartitionRow as Row
+from loggos.streams.topics.table_rows import Replica, Stall
 from loggos.streams.traffic import TopicTraffic
 
 logger = logging.getLogger(__name__)

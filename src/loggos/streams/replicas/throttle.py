@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from loggos.base.table import Table
 from loggos.protocols.kafka.topic_config import FOREVER
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import BrokerSettings, PartitionRow
 from loggos.streams.topics.settings import TopicSettings
+from loggos.streams.topics.table_rows import BrokerSettings, PartitionRow
 
 LEADER_RATE, FOLLOWER_RATE = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
 _ALL: Final = 0  # in place of a node id: all brokers

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from loggos.streams.topics.records import Replica
+from loggos.streams.topics.table_rows import Replica
 
 
 class LeaderEpoch(NamedTuple):

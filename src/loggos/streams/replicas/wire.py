@@ -27,7 +27,7 @@ import msgspec
 from loggos.base.errors import PeerError
 from loggos.base.interfaces import Buffer
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 
 PROTOCOL: Final = 1
 _PARTITION: Final = struct.Struct(">16sii")

@@ -11,8 +11,8 @@ from typing import Final
 
 from loggos.base.table import Table
 from loggos.protocols.kafka.topic_config import FOREVER
-from loggos.streams.topics.records import BrokerSettings, Setting
 from loggos.streams.topics.settings import TOPIC_SETTINGS, InvalidSettingError, Range, SettingDefinition, check_settings
+from loggos.streams.topics.table_rows import BrokerSettings, Setting
 
 ALL_BROKERS: Final = 0  # in place of a node id
 TOPIC_NAMES: Final[Mapping[str, str]] = {

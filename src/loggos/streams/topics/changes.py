@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.streams.topics.commands import IN_MEMORY, REBALANCE_LEVEL, Topics
-from loggos.streams.topics.records import BrokerSettings, PartitionRow, Setting, Stall, Topic, TopicId
+from loggos.streams.topics.table_rows import BrokerSettings, PartitionRow, Setting, Stall, Topic, TopicId
 
 STALLS_LEVEL: Final = 5  # the feature level from which ReportStalls may be proposed
 

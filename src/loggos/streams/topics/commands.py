@@ -26,7 +26,7 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TOPIC_NAME_CHARACTERS_MAX
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Table
-from loggos.streams.topics.records import (
+from loggos.streams.topics.table_rows import (
     BrokerRow,
     BrokerSettings,
     Counter,

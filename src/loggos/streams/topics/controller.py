@@ -13,7 +13,7 @@ from loggos.base.limits import ELECTIONS_PER_COMMAND_MAX, LEADERS_REVIEW_MS
 from loggos.base.state_machine import Command
 from loggos.streams.topics.changes import ElectPreferred
 from loggos.streams.topics.commands import ElectLeaders, Topics
-from loggos.streams.topics.records import PartitionKey, PartitionRow
+from loggos.streams.topics.table_rows import PartitionKey, PartitionRow
 
 
 def elections(topics: Topics, changed: Sequence[Collection[Any]]) -> list[Command]:

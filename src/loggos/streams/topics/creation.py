@@ -14,8 +14,8 @@ from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.topics.changes import AddPartitions, AddPartitionsWithGoal
 from loggos.streams.topics.commands import CreateTopic, CreateTopicWithGoal, Topics, topic_name_error
 from loggos.streams.topics.placement import count_replicas, place_replicas
-from loggos.streams.topics.records import Topic, TopicId
 from loggos.streams.topics.settings import InvalidSettingError, check_topic_settings
+from loggos.streams.topics.table_rows import Topic, TopicId
 
 Assignment = tuple[tuple[int, ...], ...]  # the nodes of each partition, the preferred leader first
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import PartitionRow, Replica
+from loggos.streams.topics.table_rows import PartitionRow, Replica
 
 
 def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:

@@ -23,7 +23,7 @@ from loggos.base.state_machine import Command
 from loggos.streams.topics.changes import MovePartition
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.placement import crowding
-from loggos.streams.topics.records import PartitionRow
+from loggos.streams.topics.table_rows import PartitionRow
 
 Nodes = tuple[int, ...]
 

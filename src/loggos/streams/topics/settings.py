@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from loggos.protocols.kafka.topic_config import COMPACT, CREATE_TIME, DELETE, FOREVER, LOG_APPEND_TIME
-from loggos.streams.topics.records import Setting
+from loggos.streams.topics.table_rows import Setting
 
 INT_MAX: Final = (1 << 31) - 1
 SYNCED, REPLICATED = "synced", "replicated"  # loggos.durability

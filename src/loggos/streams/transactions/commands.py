@@ -35,8 +35,8 @@ from loggos.base.table import Table
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import Groups, OffsetCommit, PartitionOffset
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import RECOVERED_PRODUCERS, TopicId
-from loggos.streams.transactions.records import (
+from loggos.streams.topics.table_rows import RECOVERED_PRODUCERS, TopicId
+from loggos.streams.transactions.table_rows import (
     BoundLock,
     ConnectionId,
     JoinedKey,

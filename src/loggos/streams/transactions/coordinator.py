@@ -14,7 +14,7 @@ from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import OffsetCommit
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.log.producer_recovery import rebuild_producers
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 from loggos.streams.transactions.commands import (
     ABORTED_FIRST,
     LOCK_HOLDER,
@@ -29,7 +29,7 @@ from loggos.streams.transactions.commands import (
 )
 from loggos.streams.transactions.marker_writer import MarkerWriter
 from loggos.streams.transactions.producer_ids import ProducerIds
-from loggos.streams.transactions.records import ConnectionId, ProducerIdentity
+from loggos.streams.transactions.table_rows import ConnectionId, ProducerIdentity
 from loggos.streams.transactions.verification import TransactionVerifier
 
 if TYPE_CHECKING:

@@ -20,9 +20,9 @@ from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.markers import MARKER_NUMBERS, Marker, marker_batch
 from loggos.streams.log.producers import ProducerState
 from loggos.streams.replicas.partition import ACKS_INTERNAL, AppendResult, LocalReplica
-from loggos.streams.topics.records import PartitionKey, TopicId
+from loggos.streams.topics.table_rows import PartitionKey, TopicId
 from loggos.streams.transactions.commands import MarkersWritten, Transactions
-from loggos.streams.transactions.records import TransactionPartition, TransactionRow, TransactionState
+from loggos.streams.transactions.table_rows import TransactionPartition, TransactionRow, TransactionState
 
 MarkerKey = tuple[TopicId, int, int, int]  # topic, partition, producer, transaction number
 

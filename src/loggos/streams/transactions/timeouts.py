@@ -8,7 +8,7 @@ from typing import Any
 from loggos.base.limits import TRANSACTIONAL_ID_IDLE_MS, TRANSACTIONS_PER_COMMAND_MAX
 from loggos.base.state_machine import Command
 from loggos.streams.transactions.commands import AbortTimedOut, ExpireTransactionalIds, Transactions
-from loggos.streams.transactions.records import TransactionRow, TransactionState
+from loggos.streams.transactions.table_rows import TransactionRow, TransactionState
 
 
 def overdue(transactions: Transactions, changed: Sequence[Collection[Any]], cluster_ms: int) -> tuple[list[Command], int | None]:

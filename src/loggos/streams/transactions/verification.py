@@ -15,11 +15,11 @@ from typing import Final
 
 from loggos.base.interfaces import Environment
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.log.batch import HEADER_BYTES, TRANSACTIONAL
+from loggos.streams.log.batch_header import HEADER_BYTES, TRANSACTIONAL
 from loggos.streams.replicas.partition import AppendCallback, AppendResult, LocalReplica
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 from loggos.streams.transactions.commands import Transactions
-from loggos.streams.transactions.records import ProducerIdentity
+from loggos.streams.transactions.table_rows import ProducerIdentity
 
 _ATTRIBUTES_AT: Final = 22  # the position of the low byte of a batch header's attributes
 _PRODUCER: Final = struct.Struct(">qh")

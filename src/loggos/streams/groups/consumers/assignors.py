@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from heapq import heapify, heappop, heappush
 
-from loggos.streams.topics.records import PartitionKey, TopicId
+from loggos.streams.topics.table_rows import PartitionKey, TopicId
 
 Subscriptions = Mapping[str, Collection[TopicId]]  # topics by member id, sorted by member id
 Assignments = dict[str, list[PartitionKey]]

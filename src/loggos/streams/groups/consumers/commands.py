@@ -18,9 +18,9 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Table
 from loggos.protocols.kafka.errors import Code
-from loggos.streams.groups.consumers.records import ConsumerMember, OwnedKey, OwnedPartition, TopicPartitions, partition_keys
-from loggos.streams.groups.records import Group, GroupType, MemberKey, Rebalance, with_rebalance
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.groups.consumers.table_rows import ConsumerMember, OwnedKey, OwnedPartition, TopicPartitions, partition_keys
+from loggos.streams.groups.table_rows import Group, GroupType, MemberKey, Rebalance, with_rebalance
+from loggos.streams.topics.table_rows import PartitionKey
 
 
 class BumpGroupEpoch(Command, frozen=True, tag=30):

@@ -25,9 +25,9 @@ from loggos.streams.groups.commands import Groups
 from loggos.streams.groups.consumers.assignors import ASSIGNORS
 from loggos.streams.groups.consumers.commands import BumpGroupEpoch, ReconcileMember, ResumeStaticMember, SuspendStaticMember
 from loggos.streams.groups.consumers.patterns import PatternCache
-from loggos.streams.groups.consumers.records import ConsumerMember, TopicPartitions, group_by_topic, partition_keys
+from loggos.streams.groups.consumers.table_rows import ConsumerMember, TopicPartitions, group_by_topic, partition_keys
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import PartitionKey
+from loggos.streams.topics.table_rows import PartitionKey
 
 JOIN_EPOCH: Final = 0  # special values of a heartbeat's member epoch
 LEAVE_EPOCH: Final = -1

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator
 from loggos.base.limits import PATTERN_CHARACTERS_MAX, PATTERN_MEMORY_BYTES, PATTERN_NAMES
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.topics.commands import Topics
-from loggos.streams.topics.records import TopicId
+from loggos.streams.topics.table_rows import TopicId
 
 
 def compile_pattern(pattern: str) -> Callable[[str], bool]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from loggos.base.table import Record
-from loggos.streams.groups.records import MemberKey
-from loggos.streams.topics.records import PartitionKey, TopicId
+from loggos.streams.groups.table_rows import MemberKey
+from loggos.streams.topics.table_rows import PartitionKey, TopicId
 
 OwnedKey = tuple[str, TopicId, int]  # group, topic, partition
 

@@ -6,7 +6,7 @@ from enum import IntEnum
 
 from loggos.base.limits import GROUP_REBALANCES_KEPT
 from loggos.base.table import Record
-from loggos.streams.topics.records import TopicId
+from loggos.streams.topics.table_rows import TopicId
 
 MemberKey = tuple[str, str]  # group, member
 OffsetKey = tuple[str, TopicId, int]  # group, topic, partition

@@ -7,7 +7,7 @@ from enum import IntEnum
 from msgspec import field
 
 from loggos.base.table import Record
-from loggos.streams.topics.records import TopicId
+from loggos.streams.topics.table_rows import TopicId
 
 JoinedKey = tuple[TopicId, int, int]  # topic, partition, producer
 PendingKey = tuple[int, str, TopicId, int]  # producer, group, topic, partition

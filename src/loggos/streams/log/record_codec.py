@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import CHECKED_RECORDS_MAX
 from loggos.protocols.kafka.codec import put_varint
-from loggos.streams.log.batch import HEADER, HEADER_BYTES, MAGIC, PREFIX, BatchHeader, CorruptRecordsError, write_crc
+from loggos.streams.log.batch_header import HEADER, HEADER_BYTES, MAGIC, PREFIX, BatchHeader, CorruptRecordsError, write_crc
 from loggos.streams.log.compression import compress, decompress
 
 _CODEC: Final = 7  # the mask of the codec in a batch's attributes
