@@ -13,7 +13,7 @@ from typing import Any
 
 from loggos import __version__
 from loggos.app.access import secure_process
-from loggos.app.backup.service import BackupsNodeService
+from loggos.app.backup.node_service import BackupsNodeService
 from loggos.app.connection_limits import ConnectionLimits
 from loggos.app.erasure.service import ErasureService
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics

@@ -131,7 +131,7 @@ def create(
     """
     from loggos.app.backup.repository import Repository
     from loggos.app.backup.session import BackupSession
-    from loggos.app.backup.writer import take_backup
+    from loggos.app.backup.take_backup import take_backup
 
     repository = Repository(url)
     session = BackupSession(admin_client(profile, console, secrets, cluster))

@@ -147,7 +147,7 @@ class ClientConnection(Flushable, Protocol):
         ...
 
     def queue_single_reply(self, reply: bytes) -> None:
-        """Queue the reply to a write that was alone in its log command, and answer the reads that waited for that write."""
+        """Queue the reply to a write that was not batched with others, and answer the reads that waited for that write."""
         ...
 
     def batch_applied(self, outcome: Outcome) -> None:

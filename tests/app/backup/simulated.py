@@ -11,7 +11,7 @@ import msgspec
 
 from loggos.app.backup.repository import Repository
 from loggos.app.backup.session import BackupSession
-from loggos.app.backup.writer import take_backup
+from loggos.app.backup.take_backup import take_backup
 from loggos.app.build import Components
 from loggos.app.services.streams import StreamsNodeService
 from loggos.base.errors import NotReadyError

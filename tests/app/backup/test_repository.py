@@ -23,8 +23,8 @@ from loggos.app.backup.repository import (
 )
 from loggos.app.backup.restore import STAGING, Restore
 from loggos.app.backup.session import SourceError
+from loggos.app.backup.take_backup import check_batches
 from loggos.app.backup.verify_and_prune import Verifier, prune
-from loggos.app.backup.writer import check_batches
 from loggos.app.recovery import offline_registry
 from loggos.app.saved_members_store import record_store
 from loggos.base.errors import ConfigError

@@ -1,6 +1,6 @@
 """Backup and restore of a whole cluster (docs/backup.md, docs/decisions/0033-backup.md).
 
-A backup is the cluster at one log entry. When that entry is applied, one node saves the replicated state (service.py), and each
-partition leader records where its log ends (source.py). The entry also takes a lease that holds back every deletion
-(state_machine.py). A client then copies the data at its own pace (writer.py) into a repository (repository.py).
+A backup is the cluster at one log entry. When that entry is applied, one node saves the replicated state (node_service.py), and
+each partition leader records where its log ends (source.py). The entry also takes a lease that holds back every deletion
+(state_machine.py). A client then copies the data at its own pace (take_backup.py) into a repository (repository.py).
 """

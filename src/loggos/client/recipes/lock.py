@@ -1,7 +1,8 @@
 """A fair distributed lock with fencing tokens. It is exclusive, or the shared side of a read-write lock.
 
 Clients get the lock in the order in which their znodes were created. An acquisition that fails, times out or is interrupted
-leaves no znode behind. The lock is not reentrant (see reentrant_lock.py).
+leaves no znode behind. The lock is not reentrant (see reentrant_lock.py). The algorithm is in
+client/locking/lock_algorithm.py.
 """
 
 from __future__ import annotations
