@@ -19,7 +19,7 @@ from loggos.base.interfaces import Buffer
 from loggos.files.blocks import placement
 from loggos.files.blocks.table_rows import AdminState
 from loggos.files.change_sender import ChangeSender
-from loggos.files.commands import AllocateBlock, CommitBlock
+from loggos.files.commands import AllocateBlock, CommitBlock, SealBlock
 from loggos.files.context import BLOCKS, FilesContext, address_of
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import JOIN_WAIT_MS, MIN_REPLICATION, PACKETS_MAX, PIPELINE_PACKETS, PLACEMENT_TIMEOUT_MS, RETRY_MS
@@ -169,13 +169,14 @@ class PipelineFactory:
                     available, replication, self._context.machine.ids.last, preferred=(self._peers.own_id,)
                 )
                 block = await self._sender.prepare(AllocateBlock(lease, piece, replication, tuple(holders)))
-                if any(self._stores[node].mode is AdminState.DECOMMISSION for node in holders):
-                    continue  # its drain began meanwhile, and may have been found complete without this block
-                pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
-                await pipeline.call(BlockRequest(FrameType.CREATE, block))
-                await pipeline.flush()
-                if pipeline.is_intact:
-                    return pipeline
+                # A drain that began meanwhile may have been found complete without this block.
+                if not any(self._stores[node].mode is AdminState.DECOMMISSION for node in holders):
+                    pipeline = self.PIPELINE(self._peers, self._packet_slots, block, piece, holders)
+                    await pipeline.call(BlockRequest(FrameType.CREATE, block))
+                    await pipeline.flush()
+                    if pipeline.is_intact:
+                        return pipeline
+                self._sender.send(SealBlock(block))  # an open block would hold up a drain until its lease ends
             elif waited_ms >= PLACEMENT_TIMEOUT_MS or self._is_out_of_space(replication):
                 raise self.not_enough_nodes(replication)
             else:
