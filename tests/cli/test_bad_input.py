@@ -183,9 +183,10 @@ def test_a_table_on_a_terminal_shows_names_whole_and_unchanged(at: tuple[str, st
 
 
 INTERRUPTED_BETWEEN_READS = """
-import _thread, fcntl, os, termios, threading, time
+import _thread, fcntl, os, signal, termios, threading, time
 from loggos.__main__ import main
 
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a test run in the background inherits "ignore"
 reader, writer = os.pipe()
 os.dup2(reader, 0)
 

@@ -44,12 +44,12 @@ def typed(page: str) -> list[list[str]]:
     return [shlex.split(line, comments=True) for line in lines]
 
 
-def test_the_first_screen_says_how_to_begin_and_what_is_not_there() -> None:
+def test_the_first_screen_says_how_to_begin_and_leads_to_production() -> None:
     screen = "\n".join(README.splitlines()[:FIRST_SCREEN_LINES])
     assert [words for words in typed(screen) if words[0] in ("pip", "loggos")] == [["pip", "install", ".[all]"], ["loggos", "up"]]
     assert "cluster.lock(" in blocks(screen, "python")[0]
-    missing = screen[screen.index("Not there yet:") :]
-    assert "TLS" in missing and "adding and removing nodes" in missing
+    production = README[README.index("## In production") :].partition("\n## ")[0]
+    assert "loggos init" in production and "loggos join" in production
     for other_way in ('pip install "loggos[all] @ git+', "pip wheel "):
         assert f"`{other_way}" in OPERATIONS
 
@@ -147,6 +147,6 @@ def test_three_machines_become_a_cell(command: Command, tmp_path: Path) -> None:
 def test_the_figures_to_watch_are_there() -> None:
     named = set(re.findall(r"^\| `(\w+)` \|", OPERATIONS, re.M))
     assert len(named) >= 5
-    with start_cluster() as cluster, urllib.request.urlopen(cluster.nodes[0]["console"] + "/metrics") as answer:
+    with start_cluster(kafka=True) as cluster, urllib.request.urlopen(cluster.nodes[0]["console"] + "/metrics") as answer:
         there = {line.split()[0] for line in answer.read().decode().splitlines() if not line.startswith("#")}
     assert named - there == set()
