@@ -18,9 +18,9 @@ SAMPLE = 220
 
 FIRST: dict[str, list[str]] = {  # quick, and killers of many; then come all other test files of the package, then LAST
     "consensus": ["test_engine.py", "test_golden.py", "test_survivors.py", "test_scenarios.py"],
-    "storage": ["test_records.py", "test_survivors.py", "test_journal.py"],
+    "storage": ["test_journal_format.py", "test_survivors.py", "test_journal.py"],
     "node": [
-        "test_registry.py",
+        "test_state_machine_registry.py",
         "test_outbox.py",
         "test_persister.py",
         "test_read_barriers.py",
@@ -39,7 +39,7 @@ LAST: dict[str, list[str]] = {
     "node": [
         "test_transfer.py",
         "test_memory_bounds.py",
-        "test_member.py",
+        "test_startup.py",
         "registrations/test_state_machine.py",
         "registrations/test_registration.py",
         "test_log_port.py",
