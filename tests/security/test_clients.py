@@ -60,6 +60,8 @@ def test_one_profile_serves_locks_topics_and_files(alice):
         topic = cluster.topic("alice-events", str)
         topic.send("hello")
         assert next(topic.read("alice-readers", timeout=300)).value == "hello"
+        list(topic.read(timeout=2))  # without a group, it must not fail for lack of a right on one
+        assert next(topic.read(timeout=300)).value == "hello"
         cluster.fs.pipe_file("/alice/note", b"text")
         pickled = pickle.dumps(cluster.fs)
     assert load_profile(alice).secret.encode() not in pickled

@@ -200,6 +200,8 @@ class TopicReader(Generic[T]):
             hint = "process records faster, or raise the setting max.poll.interval.ms"
             _logger.warning("a reader of %s rejoins group %s, and records may be redelivered: %s", self._topic, self._group, hint)
             self._await_first_fetch(None)
+        elif error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED and self._group is None:
+            pass  # librdkafka looks for the coordinator of a placeholder group, which the user needs no right on
         elif not error.retriable() and error.code() not in _TRANSIENT:
             raise KafkaException(error)
         return False

@@ -78,7 +78,10 @@ def values(input_range: InputRange) -> Iterator[list[bytes]]:
         received_s = time.monotonic()
         while time.monotonic() - received_s < CONNECT_S:
             for message in (messages := consumer.consume(BLOCK_ROWS, 0.1)):
-                if (error := message.error()) is not None and error.name() != "_PARTITION_EOF":
+                error = message.error()
+                if error is not None and error.name() == "GROUP_AUTHORIZATION_FAILED":
+                    continue  # librdkafka looks for the coordinator of a group that this consumer never uses
+                if error is not None and error.name() != "_PARTITION_EOF":
                     raise kafka.KafkaException(error)
                 if message.offset() >= input_range.end:
                     yield from [block] if block else []
