@@ -57,25 +57,25 @@ async def test_callbacks_run_in_the_loop_and_one_that_fails_stops_nobody(hosts: 
 async def test_many_calls_at_once_share_the_threads_of_the_connection(hosts: str, path: str) -> None:
     async with connect_async(hosts) as cluster:
         settings = [await cluster.config(f"{path}/{number}") for number in range(50)]
-        before = threading.active_count()
-        most = 0
+        before = set(threading.enumerate())
+        seen: set[threading.Thread] = set()
 
         async def write(number: int) -> None:
-            nonlocal most
             await settings[number].update(turn=number)
-            most = max(most, threading.active_count())
+            seen.update(threading.enumerate())
 
         await asyncio.gather(*map(write, range(50)))
         assert [one["turn"] for one in settings] == list(range(50))
-        assert most <= before
+        assert {thread.name for thread in seen - before} <= {"loggos-server-probe"}  # which a slow response starts
 
 
 @in_loop
 async def test_no_server_is_an_error_and_leaves_nothing_running() -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(ConnectError, match="no ZooKeeper-compatible server responded"):
         await connect_async(f"127.0.0.1:{free_port()}", connect_timeout_s=0.3)
-    assert threading.active_count() <= before + 1  # the loop's own, which waited for the end
+    await asyncio.get_running_loop().shutdown_default_executor()  # it has started one thread or two, depending on timing
+    assert set(threading.enumerate()) <= before
 
 
 @in_loop
