@@ -37,6 +37,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self.is_handshaking = False
         self.is_attached = False  # whether the application's `connection_made` was called
         self._deliver: Callable[[], bool] = self._deliver_plain
+        self._reads_bytes = False  # TLS is on, and the application is no BufferedProtocol
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._input = _NOTHING  # received bytes that were passed on to neither OpenSSL nor the application
@@ -55,8 +56,8 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         """Encrypt the connection, beginning with the input that was not yet delivered."""
         self._tls_context = context  # OpenSSL may use its SNI callback even after that has switched to another context
         self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
-        is_buffered = isinstance(self.application, asyncio.BufferedProtocol)
-        self._deliver = self._decrypt_into_buffer if is_buffered else self._decrypt_to_bytes
+        self._reads_bytes = not isinstance(self.application, asyncio.BufferedProtocol)
+        self._deliver = self._decrypt_to_bytes if self._reads_bytes else self._decrypt_into_buffer
         self.is_handshaking = True
 
     # --- the handshake ----------------------------------------------------------------------------------------------------------
@@ -106,6 +107,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._has_ended:  # whatever follows a close_notify is ignored (RFC 8446, section 6.1)
+            return
+        if self._reads_bytes and not (self._input or self._is_paused or self.is_handshaking) and len(data) <= STEP_BYTES:
+            self._incoming.write(data)  # the common case, a small request, needs no steps
+            self._deliver_all()
             return
         self._input = memoryview(bytes(self._input) + data if self._input else data)
         if not self.is_handshaking:
@@ -193,17 +198,18 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def _decrypt_to_bytes(self) -> bool:
         """Decrypt all input for a Protocol, and pass it on in one piece."""
-        tls, incoming = cast(ssl.SSLObject, self.tls), self._incoming
+        tls, incoming = self.tls, self._incoming
+        assert tls is not None
         pieces = []
         is_closed = False
-        while not is_closed and (incoming.pending or self._feed()):
+        while not is_closed and (incoming.pending or (self._input and self._feed())):
             try:
                 pieces.append(tls.read(RECORD_BYTES))
             except ssl.SSLWantReadError:
                 continue
             is_closed = not pieces[-1]
         if data := b"".join(pieces):
-            cast(asyncio.Protocol, self.application).data_received(data)
+            self.application.data_received(data)  # type: ignore[attr-defined]  # a cast would cost a call per request
         if is_closed:
             self._end_of_input()
         return False
@@ -260,7 +266,16 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
     # --- output -----------------------------------------------------------------------------------------------------------------
 
     def write(self, data: Buffer) -> None:
-        self.writelines((data,))
+        tls = self.tls
+        if tls is None or self.is_handshaking or not 0 < len(data) <= STEP_BYTES or self.socket.is_closing():
+            self.writelines((data,))
+            return
+        try:
+            tls.write(data)
+        except ssl.SSLError as error:
+            self._fail(error)
+        else:
+            self.socket.write(self._outgoing.read())
 
     def writelines(self, buffers: Iterable[Buffer]) -> None:
         if self.socket.is_closing():

@@ -8,6 +8,7 @@ Writes are decoded with the state machine's own decoders, so that both see the s
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -19,7 +20,7 @@ from loggos.coordination.paths import CONFIG
 from loggos.coordination.write_decoding import DECODERS, Arguments, read_multi_operations
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import Reader
-from loggos.coordination.zookeeper.reads import BODY_AT
+from loggos.coordination.zookeeper.reads import BODY_AT, SINGLE_NODE_READS
 from loggos.security.grants import Operation
 
 # Stands for the number that a sequential create appends. No valid path contains it, so only a grant above the path can match.
@@ -111,6 +112,10 @@ RIGHTS: Final[dict[int, Right | str]] = {
     codec.OP_CREATE_SESSION: NOT_SERVED,
     codec.OP_ERROR: NOT_SERVED,
 }
+_PATH_READS: Final = frozenset(opcode for opcode in SINGLE_NODE_READS if RIGHTS[opcode] == Right(Operation.READ))
+_PATH_HEAD: Final = struct.Struct(">8xii")  # a request's opcode, and the length of the path that follows
+_PATH_AT: Final = _PATH_HEAD.size
+_READ: Final = Operation.READ
 
 
 class Refusal(NamedTuple):
@@ -136,6 +141,19 @@ def check_request(rights: PathRights, opcode: int, frame: bytes) -> Refusal | No
     except FrameError:
         return Refusal(codec.MARSHALLING_ERROR)
     return Refusal(codec.UNIMPLEMENTED) if right == NOT_SERVED else None
+
+
+def allows_single_request(rights: PathRights, frame: bytes) -> bool:
+    """Return whether `frame` is a read of one znode or a write that can be batched, and the user's grants allow it.
+
+    The most frequent reads are checked without a decoder, which would cost as much as answering them.
+    """
+    if len(frame) < _PATH_AT:
+        return False
+    opcode, path_bytes = _PATH_HEAD.unpack_from(frame)
+    if opcode in _PATH_READS and path_bytes > 0:
+        return rights.allows(_READ, frame[_PATH_AT : _PATH_AT + path_bytes])
+    return (opcode in SINGLE_NODE_READS or opcode in codec.BATCHED_WRITES) and check_request(rights, opcode, frame) is None
 
 
 def _missing_right(rights: PathRights, right: Right, arguments: Arguments) -> tuple[Operation, bytes] | None:

@@ -21,7 +21,15 @@ from loggos.coordination.commands import NO_SESSION, Attached
 from loggos.coordination.path_rights import PathRights
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.zookeeper import codec, requests
-from loggos.coordination.zookeeper.authorization import ANYONE, EACH_EVENT, RIGHTS, Refusal, check_request, may_see_event
+from loggos.coordination.zookeeper.authorization import (
+    ANYONE,
+    EACH_EVENT,
+    RIGHTS,
+    Refusal,
+    allows_single_request,
+    check_request,
+    may_see_event,
+)
 from loggos.coordination.zookeeper.close_events import AUTHENTICATION_FAILED, NO_EVENT, REFUSED
 from loggos.coordination.zookeeper.codec import ConnectRequest, encode_reply
 from loggos.coordination.zookeeper.connection import ZooKeeperConnection
@@ -30,7 +38,6 @@ from loggos.coordination.zookeeper.handshake import Handshake
 from loggos.coordination.zookeeper.interfaces import ManagedConnection
 from loggos.coordination.zookeeper.output import TlsOutputQueue
 from loggos.coordination.zookeeper.read_only import ReadOnlySession
-from loggos.coordination.zookeeper.reads import SINGLE_NODE_READS
 from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.coordination.zookeeper.sign_in import Credentials, UnclaimedSessions, read_credentials
 from loggos.coordination.zookeeper.states import CLOSED, ENDING, LIVE
@@ -291,12 +298,10 @@ class SecuredConnection(ZooKeeperConnection):
         return False
 
     def _handle_single_request(self, data: bytes) -> bool:
-        if not self.principal.is_unrestricted:
-            opcode = codec.REQUEST_HEAD.unpack_from(data)[2]
-            is_candidate = opcode in SINGLE_NODE_READS or opcode in codec.BATCHED_WRITES
-            if self.must_sign_in or not is_candidate or check_request(self._rights, opcode, data) is not None:
-                return False  # `_handle_request` refuses it, if need be
-        return super()._handle_single_request(data)
+        principal = self.principal
+        if principal is NO_RIGHTS or not (principal.is_unrestricted or allows_single_request(self._rights, data)):
+            return False  # `_handle_request` refuses it, if need be
+        return ZooKeeperConnection._handle_single_request(self, data)
 
     def _handle_request(self, opcode: int, xid: int, frame: bytes) -> bool:
         if self.must_sign_in and RIGHTS.get(opcode) == EACH_EVENT:
