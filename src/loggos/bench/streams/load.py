@@ -41,10 +41,15 @@ class RoundResult(NamedTuple):
 
 
 class KafkaLoad:
-    """Generates load on one cluster. `cpu_s()` must return the CPU seconds that its brokers have used so far."""
+    """Generates load on one cluster. `cpu_s()` must return the CPU seconds that its brokers have used so far.
 
-    def __init__(self, servers: str, seconds: float, cpu_s: Callable[[], float]) -> None:
-        self._client: dict[str, Any] = {"bootstrap.servers": servers, "log_level": 2}
+    `security` holds the client's settings for TLS and sign-in.
+    """
+
+    def __init__(
+        self, servers: str, seconds: float, cpu_s: Callable[[], float], security: Mapping[str, str] | None = None
+    ) -> None:
+        self._client: dict[str, Any] = {"bootstrap.servers": servers, "log_level": 2, **(security or {})}
         self._seconds = seconds
         self._cpu_s = cpu_s
         self._admin = AdminClient(self._client)

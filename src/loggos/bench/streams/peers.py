@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import secrets
 import shutil
 import signal
 import subprocess
@@ -25,6 +26,9 @@ from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import BENCH_POLL_S, BENCH_START_DEADLINE_S, BENCH_STOP_DEADLINE_S
 from loggos.host.processes import child_environment, cpu_seconds, process_tree, tree_bytes
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
+from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.profile import Profile, load_profile
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 BROKERS: Final = 3
 HOST: Final = "127.0.0.1"
@@ -38,6 +42,7 @@ JVM_FLAGS: Final = (
     "-Djava.awt.headless=true",
 )
 SYNCED: Final = {"log.flush.interval.messages": "1"}
+SCRAM: Final = "SCRAM-SHA-256"
 
 
 class BrokersError(LoggosError):
@@ -45,11 +50,16 @@ class BrokersError(LoggosError):
 
 
 class Brokers(ABC):
-    """A cluster of three brokers. `servers` is its bootstrap.servers string."""
+    """A cluster of three brokers. `servers` is its bootstrap.servers string.
+
+    With `secure`, all connections use TLS and clients sign in. `profile` holds their credentials once the brokers have started.
+    """
 
     label: str
 
-    def __init__(self, directory: Path, base_port: int) -> None:
+    def __init__(self, directory: Path, base_port: int, *, secure: bool = False) -> None:
+        self.secure = secure
+        self.profile: Profile | None = None
         self.directory = directory
         self.base_port = base_port
         self.servers = ",".join(f"{HOST}:{port}" for port in self.ports())
@@ -86,13 +96,17 @@ class Brokers(ABC):
     def _wait_until_ready(self, port: int, began: float) -> None:
         while time.perf_counter() - began < BENCH_START_DEADLINE_S:
             try:
-                with Kafka(f"{HOST}:{port}", 5.0) as kafka:
+                with Kafka(f"{HOST}:{port}", 5.0, self.profile) as kafka:
                     if len(kafka.brokers()) == BROKERS:
                         return
             except KafkaFailure:
                 pass
             time.sleep(BENCH_POLL_S)
         raise BrokersError(f"{self.label}: the broker at port {port} does not serve after {BENCH_START_DEADLINE_S:.0f} s")
+
+    def client_settings(self) -> dict[str, str]:
+        """Return librdkafka's settings for TLS and SCRAM, or none if the brokers are not secured."""
+        return {**librdkafka_settings(self.profile), "sasl.mechanism": SCRAM} if self.profile is not None else {}
 
     def cpu_s(self) -> float:
         """Return the CPU seconds that all broker processes have used so far."""
@@ -118,7 +132,7 @@ class LoggosBrokers(Brokers):
     def command(self) -> list[str]:
         """Return the command line that starts the cluster."""
         arguments = ["up", "--nodes", str(BROKERS), "--data", str(self.directory / "data"), "--base-port", str(self.base_port)]
-        return [sys.executable, "-m", "loggos.cli.main", *arguments, "--json"]
+        return [sys.executable, "-m", "loggos.cli.main", *arguments, "--json", *(["--secure"] if self.secure else [])]
 
     def spawn(self) -> None:
         self._process = subprocess.Popen(
@@ -132,7 +146,10 @@ class LoggosBrokers(Brokers):
         line = self._process.stdout.readline()
         if not line:
             raise BrokersError("Loggos did not start: run `loggos up` to see why")
-        self._nodes: list[dict[str, Any]] = json.loads(line)["nodes"]
+        description = json.loads(line)
+        self._nodes: list[dict[str, Any]] = description["nodes"]
+        if self.secure:
+            self.profile = load_profile(description["profile"])
 
     def pids(self) -> list[int]:
         return [node["pid"] for node in self._nodes]
@@ -150,8 +167,8 @@ class ApacheKafka(Brokers):
     acknowledgement.
     """
 
-    def __init__(self, directory: Path, base_port: int, home: str | None, synced: bool = False) -> None:
-        super().__init__(directory, base_port)
+    def __init__(self, directory: Path, base_port: int, home: str | None, synced: bool = False, *, secure: bool = False) -> None:
+        super().__init__(directory, base_port, secure=secure)
         self.label = "Apache Kafka, synced" if synced else "Apache Kafka"
         self._settings = SYNCED if synced else {}
         self._jars = find_jars(home)
@@ -162,15 +179,45 @@ class ApacheKafka(Brokers):
 
     def spawn(self) -> None:
         cluster = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-        directories = [self._write_config(number) for number in range(BROKERS)]
+        security = self._create_credentials() if self.secure else {}
+        users = ["--add-scram", f"{SCRAM}=[name={self.profile.user},password={self.profile.secret}]"] if self.profile else []
+        directories = [self._write_config(number, security) for number in range(BROKERS)]
         tools = [
-            self._java("kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(directory)) for directory in directories
+            self._java("kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(directory), *users)
+            for directory in directories
         ]
         if max([tool.wait() for tool in tools]):
             raise BrokersError(f"Kafka's storage could not be formatted: see {self.directory}/output.log")
         self._processes = [self._java("kafka.Kafka", str(directory)) for directory in directories]
 
-    def _write_config(self, number: int) -> Path:
+    def _create_credentials(self) -> dict[str, str]:
+        """Create a CA, a certificate and a user for this run, and return the brokers' settings that use them.
+
+        The certificate is of the kind that Loggos issues. PLAIN is offered for the client that waits until the brokers are ready.
+        """
+        from loggos.security.certificates import create_authority, issue_certificate
+
+        authority = create_authority("bench", time.time())
+        self.profile = Profile((), (), "bench", secret := secrets.token_hex(16), authority.certificate)
+        (self.directory / "ca.pem").write_text(authority.certificate)
+        (self.directory / "broker.pem").write_text(issue_certificate(authority, 0, [HOST, CLUSTER_SERVER_NAME], time.time()))
+        modules = "org.apache.kafka.common.security"
+        return {
+            "listener.security.protocol.map": "CLIENT:SASL_SSL,CONTROLLER:SSL",
+            "inter.broker.listener.name": "CLIENT",
+            "sasl.enabled.mechanisms": f"{SCRAM},PLAIN",
+            "sasl.mechanism.inter.broker.protocol": SCRAM,
+            f"listener.name.client.{SCRAM.lower()}.sasl.jaas.config": (
+                f'{modules}.scram.ScramLoginModule required username="bench" password="{secret}";'
+            ),
+            "listener.name.client.plain.sasl.jaas.config": f'{modules}.plain.PlainLoginModule required user_bench="{secret}";',
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": str(self.directory / "broker.pem"),
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": str(self.directory / "ca.pem"),
+        }
+
+    def _write_config(self, number: int, security: dict[str, str]) -> Path:
         """Create a broker's directory and configuration file, and return the file's path."""
         home = self.directory / f"node-{number}"
         home.mkdir()
@@ -182,9 +229,10 @@ class ApacheKafka(Brokers):
             "process.roles": "broker,controller",
             "controller.quorum.voters": voters,
             "controller.listener.names": "CONTROLLER",
-            "listeners": f"PLAINTEXT://{HOST}:{own},CONTROLLER://{HOST}:{quorum + number}",
+            "listeners": f"{'CLIENT' if security else 'PLAINTEXT'}://{HOST}:{own},CONTROLLER://{HOST}:{quorum + number}",
             "log.dirs": str(home / "data"),
             **self._settings,
+            **security,
         }
         path = home / "server.properties"
         path.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))

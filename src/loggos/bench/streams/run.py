@@ -29,11 +29,15 @@ FLOORS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamsOptions:
-    """The settings of the Kafka benchmark. `synced` makes Apache Kafka fsync before it acknowledges, as Loggos does."""
+    """The settings of the Kafka benchmark. `synced` makes Apache Kafka fsync before it acknowledges, as Loggos does.
+
+    `secure` gives both systems TLS on every connection, and makes the clients sign in with SCRAM.
+    """
 
     peer: bool = True
     loggos: bool = True
     synced: bool = False
+    secure: bool = False
     seconds: float = 3.0
     repeats: int = 3
     data: Path | None = None
@@ -62,12 +66,15 @@ def run(options: StreamsOptions) -> Report:
 
     Raises ConfigError if it cannot start. Later failures are listed in the report.
     """
-    report = Report("streams: three brokers, three replicas, acks=all, idempotent" + (", both synced" if options.synced else ""))
+    variant = (", both synced" if options.synced else "") + (", TLS and SCRAM" if options.secure else "")
+    report = Report(f"streams: three brokers, three replicas, acks=all, idempotent{variant}")
     with workspace.directory(workspace.Systems(data=options.data)) as home, ExitStack() as stack:
-        systems: list[Brokers] = [LoggosBrokers(home / "loggos", free_base_port([]))] if options.loggos else []
+        systems: list[Brokers] = []
+        if options.loggos:
+            systems.append(LoggosBrokers(home / "loggos", free_base_port([]), secure=options.secure))
         if options.peer:
             port = free_base_port([brokers.base_port for brokers in systems])
-            systems.append(ApacheKafka(home / "kafka", port, os.environ.get("KAFKA_HOME"), options.synced))
+            systems.append(ApacheKafka(home / "kafka", port, os.environ.get("KAFKA_HOME"), options.synced, secure=options.secure))
         report.facts |= host_probe.machine_facts(home)
         report.notes += host_probe.warnings()
         measured = []
@@ -76,13 +83,14 @@ def run(options: StreamsOptions) -> Report:
                 stack.callback(brokers.stop)
                 cold_s = brokers.start()
                 options.progress(f"{brokers.label}: ready after {cold_s:.2f} s")
-                measured.append(StreamsResult(brokers, KafkaLoad(brokers.servers, options.seconds, brokers.cpu_s), cold_s))
+                load = KafkaLoad(brokers.servers, options.seconds, brokers.cpu_s, brokers.client_settings())
+                measured.append(StreamsResult(brokers, load, cold_s))
             _measure(measured, options)
         except (BrokersError, LoadError) as error:
             report.problems.append(str(error))
         report.facts["systems"] = "; ".join(brokers.version() for brokers in systems)
         report.facts["client"] = f"{CLIENT}; {options.repeats} rounds of {options.seconds:g} s after a warm-up, medians"
-        _fill_report(report, measured)
+        _fill_report(report, measured, {} if options.secure else FLOORS)
     return report
 
 
@@ -144,14 +152,14 @@ def _run_rounds(
         options.progress(f"{item.brokers.label}, {name}: {statistics.median(item.rates[name]):,.0f}/s")
 
 
-def _fill_report(report: Report, measured: list[StreamsResult]) -> None:
+def _fill_report(report: Report, measured: list[StreamsResult], floors: dict[str, float]) -> None:
     rows: list[tuple[str, ...]] = []
     for name in measured[0].rates if measured else ():
         rates = [statistics.median(item.rates.get(name, [0.0])) for item in measured]
         for item, rate in zip(measured, rates, strict=True):
             cpu = statistics.median(item.cpu_us.get(name, [0.0]))
             ratio = f"{rates[0] / rates[1]:.2f}" if item is measured[0] and len(rates) == 2 and rates[1] else ""
-            floor = f"{FLOORS[name]:g}" if ratio else ""
+            floor = f"{floors[name]:g}" if ratio and floors else ""
             rows.append((name, item.brokers.label, f"{rate:,.0f}", f"{cpu:.1f}", ratio, floor))
     report.tables.append(Table("Rates", ("what", "system", "records/s", "server CPU µs/record", "ratio", "floor"), rows))
     rest: list[tuple[str, ...]] = [
