@@ -37,7 +37,8 @@ class SecuredCell(FakeCell):
         options = ServiceOptions(listeners=LISTENERS_TEXT, is_enforced=lambda: self.access.is_enforced)
         super().__init__(count, options=options)
         self.users = UsersStateMachine()
-        self.access = AccessControl(self.users, SimulatedSecrets(), is_enforced=is_enforced)
+        barrier = lambda done: done(len(self.entries) if self.leader else None)
+        self.access = AccessControl(self.users, SimulatedSecrets(), is_enforced=is_enforced, read_barrier=barrier)
         self.doors = {node: SecuredServer(service, self.access) for node, service in self.services.items()}
         self._changes = 0
         self.add_user("root", roles=("admin",))

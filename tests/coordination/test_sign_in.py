@@ -267,10 +267,11 @@ async def test_read_only_mode_checks_the_sign_in_locally():
         assert await reader.codes(*requests) == [NO_AUTH, 0, 0, NO_AUTH, codec.NOT_READ_ONLY]
     reader = await cell.client(resumes=former).connect(read_only=True)
     assert await reader.codes(reader.sign_in("former"), reader.get(b"/alice")) == [0, NO_AUTH]
-    for user, secret in (("alice", b"wrong"), ("bob", None)):
+    # An unknown secret may be one that this node has missed. AuthFailed would stop the client for good, so it is disconnected.
+    for user, secret, codes in (("alice", b"unknown", []), ("bob", None, [AUTH_FAILED])):
         reader = await cell.client(resumes=alice).connect(read_only=True)
         reader.send(reader.sign_in(user, secret) + reader.get(b"/alice"))
-        assert await delayed_codes(cell, reader) == [AUTH_FAILED] and reader.closed
+        assert await delayed_codes(cell, reader) == codes and reader.closed
     assert len(cell.entries) == entries
 
 

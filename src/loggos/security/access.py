@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from loggos.base.errors import ClientError
+from loggos.base.errors import ClientError, NotReadyError
 from loggos.security.credentials import hash_secret
 from loggos.security.grants import ADMIN_ROLE, ANONYMOUS, NO_RIGHTS, Operation, Principal, ResourceType
 from loggos.security.state_machine import NODE_USER, UsersStateMachine
@@ -86,7 +86,7 @@ class AccessControl:
     """Authenticates clients, checks their rights and writes the audit log, for all listeners of one server process.
 
     Without `secrets` the cluster is not secured: every client is `ANONYMOUS`, and listeners must offer no way to sign in.
-    `read_barrier(done)` calls `done` once `users` is up to date, or after a timeout.
+    `read_barrier(done)` calls `done` with a log index once `users` is up to date, or with None if no quorum confirms that.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class AccessControl:
         secrets: NodeSecrets | None = None,
         *,
         is_enforced: bool = False,
-        read_barrier: Callable[[Callable[[object], None]], None] = lambda done: done(None),
+        read_barrier: Callable[[Callable[[object], None]], None] = lambda done: done(0),
     ) -> None:
         self.users = users or UsersStateMachine()
         self.secrets = secrets
@@ -132,30 +132,32 @@ class AccessControl:
         return None
 
     async def sign_in(self, user: str, secret: bytes, client: Client) -> Principal:
-        """Check a user's secret, log the result, and return the user's rights. Raises SignInError, after a delay."""
+        """Check a user's secret, log the result, and return the user's rights. Raises as `sign_in_with` does."""
         return await self.sign_in_with(lambda: self.verify(user, secret, client), user, client)
 
     async def sign_in_with(self, verify: Callable[[], Principal | None], user: str, client: Client) -> Principal:
         """Authenticate `user` with `verify`, a function that checks a SCRAM proof or a token, and return the user's rights.
 
         A failed check is repeated once this node has applied the latest changes of users, because the user may just have been
-        added on another node. If it fails again, SignInError is raised after a delay that slows down guessing.
+        added on another node. If it fails again, SignInError is raised after a delay that slows down guessing. If this
+        node could not catch up, NotReadyError is raised instead: the secret may be right, and clients give up after a rejection.
         """
         principal = verify()
-        if principal is None:
-            await self.catch_up()
-            principal = verify()
+        is_current = principal is not None or await self.catch_up()
+        principal = principal or verify()
         if principal is None:
             await asyncio.sleep(self._record_failure(user, client))
+            if not is_current:
+                raise NotReadyError("this node does not know the user or its secret, and has no leader to ask: try another node")
             raise SignInError("the user name or the secret is wrong: check the profile, or ask for `loggos user rotate`")
         self.record_sign_in(principal, client)
         return principal
 
-    async def catch_up(self) -> None:
-        """Wait until this process has applied every acknowledged change of users and grants, or until that times out."""
-        done = asyncio.Event()
-        self._read_barrier(lambda _: done.set())
-        await done.wait()
+    async def catch_up(self) -> bool:
+        """Wait until this process has applied every acknowledged change of users and grants. Return False if that fails."""
+        is_current: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._read_barrier(lambda index: None if is_current.done() else is_current.set_result(index is not None))
+        return await is_current
 
     def record_sign_in(self, principal: Principal, client: Client) -> None:
         """Write a successful sign-in to the audit log, and count it for the metrics."""

@@ -68,6 +68,18 @@ async def test_a_token_works_on_every_node_until_it_expires_or_its_secret_is_rem
     assert await home(play, delegation=token) == "InvalidToken"
 
 
+@secured_story(nodes=3)
+async def test_a_node_that_is_cut_off_sends_a_user_that_it_does_not_know_elsewhere(play):
+    await play.add_user("alice")
+    assert await home(play, headers=basic("alice"), at=3) == "/user/alice"
+    play.cluster.env.network.partition([["n1", "n2"], ["n3"]])
+    await asyncio.sleep(5)
+    await play.add_user("bob")
+    assert await home(play, headers=basic("alice"), at=3) == "/user/alice"
+    assert await home(play, headers=basic("bob"), at=3) == "RetriableException"
+    assert await home(play, headers=basic("bob"), at=1) == "/user/bob"
+
+
 @secured_story()
 async def test_an_upload_ends_when_the_users_rights_change(play):
     for user in ("alice", "bob"):

@@ -44,6 +44,7 @@ class MemoryLog:
     def __init__(self):
         self.machines = {STREAMS: StreamsMachine(), USERS: UsersStateMachine()}
         self.index = 0
+        self.has_quorum = True
         self.on_barrier = lambda: None  # stands for the commands that a lagging broker has not applied yet
         self._listeners = defaultdict(list)
 
@@ -55,11 +56,11 @@ class MemoryLog:
         return outcome
 
     def propose(self, machine, command, answer=lambda outcome: None, **_):
-        asyncio.get_running_loop().call_soon(lambda: answer(self.apply(machine, command)))
+        asyncio.get_running_loop().call_soon(lambda: answer(self.apply(machine, command) if self.has_quorum else None))
 
     def read_barrier(self, done):
         self.on_barrier()
-        asyncio.get_running_loop().call_soon(done, Index(self.index))
+        asyncio.get_running_loop().call_soon(done, Index(self.index) if self.has_quorum else None)
 
     def subscribe(self, machine, listener):
         self._listeners[machine].append(listener)
@@ -188,7 +189,7 @@ class SecuredBroker:
 
     async def _propose(self, command):
         await asyncio.sleep(0)
-        return self.log.apply(STREAMS, command.encoded())
+        return self.log.apply(STREAMS, command.encoded()) if self.log.has_quorum else None
 
     def run(self, coroutine):
         return self._runner.run(asyncio.wait_for(coroutine, TIMEOUT_S))

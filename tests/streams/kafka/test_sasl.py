@@ -283,3 +283,25 @@ def test_a_user_loses_its_connections_when_it_is_removed_or_changed(broker, chan
     assert ann.is_closed and is_served(other)
     other.close()
     assert not broker.call(lambda: broker.access.connections) and not broker.server.connections
+
+
+@pytest.mark.parametrize("version", [0, 1])
+def test_a_broker_that_cannot_catch_up_does_not_call_an_unknown_secret_wrong(broker, version):
+    """Clients give up after SASL_AUTHENTICATION_FAILED, but retry after a disconnect."""
+    broker.add_user("known")
+    broker.log.has_quorum = False
+    assert is_served(broker.signed_in("known"))
+    client = broker.connect()
+    assert not client.ask("SaslHandshake", version, {"mechanism": "PLAIN"}).error_code
+    token = f"\0added-elsewhere\0{SECRET}".encode()
+    assert client.exchange(encode("SaslAuthenticate", 2, {"auth_bytes": token}) if version else framed(token)) is None
+    assert broker.access.failed_sign_ins == 1
+
+
+def test_a_starting_broker_admits_nobody_with_the_rights_of_the_past(broker):
+    broker.add_user("known")
+    broker.log.has_quorum = False
+    broker.broker.context.registration.epoch = 0
+    assert broker.connect().ask("SaslHandshake", 1, {"mechanism": "PLAIN"}) is None
+    broker.log.has_quorum = True
+    assert is_served(broker.signed_in("known"))

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from loggos.base.errors import NotReadyError
 from loggos.base.ids import SessionId
 from loggos.base.limits import AUTH_IDS_PER_CONNECTION_MAX, JUTE_FRAME_BYTES_MAX
 from loggos.coordination.acl import DIGEST, IP, SASL, SUPER, Identities
@@ -202,6 +203,8 @@ class SecuredConnection(ZooKeeperConnection):
             await self.access.sign_in(*credentials, self.client)
         except SignInError as error:
             self._refuse_auth(xid, str(error))
+        except NotReadyError as error:
+            self.close(str(error), event=REFUSED)
         else:
             self.close("this node learned of the user's secret only after the sign-in, so the client must reconnect")
 

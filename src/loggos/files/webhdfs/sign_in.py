@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from loggos.base.errors import NotReadyError
 from loggos.files.commands import GRANT_HOLDERS, Caller
 from loggos.files.context import WEBHDFS, FilesContext
 from loggos.files.errors import ErrorKind, FilesError
@@ -80,6 +81,8 @@ class Sessions:
             principal = principal or await self._access.sign_in_with(attempt.verify, attempt.user, client)
         except SignInError:
             raise attempt.error from None
+        except NotReadyError as error:
+            raise FilesError(ErrorKind.RETRY, f"Cannot sign in: {error}") from None
         groups = (*principal.roles, SUPERGROUP if principal.is_admin else GRANT_HOLDERS)
         caller = Caller(principal.name, groups, principal.is_admin, address=client.host)
         grants = None if principal.is_unrestricted else PathGrants(principal)

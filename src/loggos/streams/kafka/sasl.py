@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, Protocol, cast
 
+from loggos.base.errors import NotReadyError
 from loggos.base.limits import KAFKA_SIGN_IN_CATCH_UP_MS
 from loggos.protocols.kafka.errors import Code
 from loggos.security.access import AccessControl, Client, SignInError
@@ -146,10 +147,21 @@ async def sasl_handshake(broker: Broker, request: Request) -> Response:
     nonce = broker.context.env.entropy.token(NONCE_BYTES).hex().encode()
     mechanism = Plain(access, client) if name == PLAIN else Scram(access, client, name, nonce)
     connection.begin_sasl(mechanism, uses_raw_tokens=request.version == 0)
-    # The salt and the rights should be current. But a broker that lags behind the metadata log still serves its partitions.
-    with suppress(TimeoutError):
-        await asyncio.wait_for(access.catch_up(), KAFKA_SIGN_IN_CATCH_UP_MS / 1000)
+    await _catch_up(broker, access)
     return {"mechanisms": MECHANISMS}
+
+
+async def _catch_up(broker: Broker, access: AccessControl) -> None:
+    """Wait briefly for the latest users and grants. A broker that lags behind the metadata log still serves its partitions.
+
+    Raises NotReadyError, which closes the connection, if the broker is not registered, as after its start. Its grants may then be
+    arbitrarily old, and clients do not retry after an authorization error.
+    """
+    is_current = False
+    with suppress(TimeoutError):
+        is_current = await asyncio.wait_for(access.catch_up(), KAFKA_SIGN_IN_CATCH_UP_MS / 1000)
+    if not is_current and not broker.context.registration.epoch:
+        raise NotReadyError("this broker has not caught up with the cluster's users and grants")
 
 
 async def sasl_authenticate(broker: Broker, request: Request) -> Response:
@@ -171,6 +183,8 @@ async def answer_raw_token(request: RawToken) -> None:
         request.respond([await _advance(cast(SecureConnection, request.connection), bytes(request.body))])
     except SignInError:
         request.respond(())
+    except NotReadyError:
+        request.connection.close()
 
 
 async def _advance(connection: SecureConnection, token: bytes) -> bytes:
