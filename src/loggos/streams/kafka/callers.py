@@ -46,5 +46,5 @@ class Caller:
         return self.allows(Operation.CREATE, ResourceType.CLUSTER) or self.check(Operation.CREATE, ResourceType.TOPIC, name)
 
     def audit(self, action: str, **details: object) -> None:
-        """Write a change of users or grants to the audit log. `details` must hold no secret."""
+        """Write an administrative change to the audit log. `details` must hold no secret."""
         self.access.record_administration(self.principal, action, self.client, **details)

@@ -16,6 +16,7 @@ from loggos.base.limits import SETTINGS_TRIES
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.audit import audited
 from loggos.streams.kafka.config_entries import broker_configs, cluster_default_configs, static_configs, topic_configs
 from loggos.streams.topics.broker_settings import ALL_BROKERS, BROKER_SETTINGS, check_broker_settings
 from loggos.streams.topics.changes import ChangeBrokerSettings, ChangeSettings
@@ -158,7 +159,7 @@ async def _alter(broker: Broker, request: Request, change: Change) -> list[dict[
                 propose = partial(_topic_command, broker, entry.resource_name, entry.configs, change)
             else:
                 raise _unsupported_resource(entry)
-            await _change(broker, propose, validate_only=request.message.validate_only)
+            await _change(broker, request, entry.resource_name, propose)
         except KafkaError as failure:
             answer |= {"error_code": failure.code, "error_message": failure.reason}
         answers.append(answer)
@@ -197,8 +198,19 @@ def _reject_null(configs: Iterable[Any], *, is_incremental: bool) -> None:
             raise KafkaError(Code.INVALID_REQUEST, f"setting {each.name} is null: give a value, or delete the setting")
 
 
-async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeBrokerSettings], *, validate_only: bool) -> None:
-    """Change a topic's or broker's settings, with the metadata command that `propose()` builds from the current settings.
+def _audit_fields(name: str, command: ChangeSettings | ChangeBrokerSettings) -> dict[str, Any]:
+    """Return the topic or broker `name`, and the settings that `command` sets and resets, for the audit log."""
+    resource = {"topic": name} if isinstance(command, ChangeSettings) else {"broker": name or "all"}
+    changed = [f"{each.name}={each.value}" for each in command.settings if each not in command.expected]
+    kept = {each.name for each in command.settings}
+    reset = [each.name for each in command.expected if each.name not in kept]
+    return resource | {key: "; ".join(found) for key, found in (("set", changed), ("reset", reset)) if found}
+
+
+async def _change(
+    broker: Broker, request: Request, name: str, propose: Callable[[], ChangeSettings | ChangeBrokerSettings]
+) -> None:
+    """Change the settings of the topic or broker `name`, with the command that `propose()` builds from the current settings.
 
     If another client has changed them meanwhile, the command is built again and retried.
     """
@@ -207,10 +219,11 @@ async def _change(broker: Broker, propose: Callable[[], ChangeSettings | ChangeB
             command = propose()
         except InvalidSettingError as error:
             raise KafkaError(Code.INVALID_CONFIG, str(error)) from None
-        if validate_only or command.settings == command.expected:
+        if request.message.validate_only or command.settings == command.expected:
             return
         try:
-            await broker.execute([command], Code.INVALID_CONFIG)
+            with audited(request, "change settings", **_audit_fields(name, command)):
+                await broker.execute([command], Code.INVALID_CONFIG)
             return
         except KafkaError as failure:
             if failure.code != Code.INVALID_CONFIG or not left:

@@ -14,6 +14,7 @@ from loggos.streams.groups.classic import ClassicGroupState
 from loggos.streams.groups.commands import DeleteOffsets, DropGroup
 from loggos.streams.groups.table_rows import GroupType, Member, Offset
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.audit import audit
 
 CONSUMER_PROTOCOL: Final = "consumer"  # the protocol type whose metadata lists the subscribed topics
 EMPTY: Final = ClassicGroupState.EMPTY.value
@@ -82,10 +83,10 @@ def _member(member: Member, state: str) -> dict[str, Any]:
 async def delete_groups(broker: Broker, request: Request) -> Response:
     """Handle DeleteGroups. Only empty groups can be deleted."""
     names = dict.fromkeys(request.message.groups_names)
-    return {"results": [{"group_id": name, "error_code": await _delete(broker, name)} for name in names]}
+    return {"results": [{"group_id": name, "error_code": await _delete(broker, request, name)} for name in names]}
 
 
-async def _delete(broker: Broker, name: str) -> Code:
+async def _delete(broker: Broker, request: Request, name: str) -> Code:
     tables = broker.groups.tables
     error = await broker.groups.coordinator_error(name)
     if error != Code.NONE:
@@ -95,20 +96,24 @@ async def _delete(broker: Broker, name: str) -> Code:
     if tables.has_members(name) or broker.groups.state(name) != EMPTY:
         return Code.NON_EMPTY_GROUP
     while tables.offsets_of.count(name) > GROUP_OFFSETS_PER_COMMAND_MAX:
-        error = await _delete_offsets(broker, name, [tables.offsets[key] for key in tables.offsets_of.of(name)])
+        error = await _delete_offsets(broker, request, name, [tables.offsets[key] for key in tables.offsets_of.of(name)])
         if error != Code.NONE:
             return error
     outcome = await broker.context.propose(DropGroup(name))
+    if outcome is None or outcome.is_done:
+        audit(request, "delete group", is_certain=outcome is not None, group=name)
     if outcome is None:
         return Code.COORDINATOR_NOT_AVAILABLE
     return Code.NONE if outcome.is_done or name not in tables.groups else Code.NON_EMPTY_GROUP
 
 
-async def _delete_offsets(broker: Broker, group: str, offsets: list[Offset]) -> Code:
+async def _delete_offsets(broker: Broker, request: Request, group: str, offsets: list[Offset]) -> Code:
     """Delete as many of these committed offsets as fit into one command of the metadata log, and return the Kafka error code."""
     named = tuple([(each.topic, each.partition, each.committed_ms) for each in offsets[:GROUP_OFFSETS_PER_COMMAND_MAX]])
     row = broker.groups.tables.groups.get(group)
     outcome = await broker.context.propose(DeleteOffsets(group, row.generation if row is not None else 0, named))
+    if outcome is None or outcome.is_done:
+        audit(request, "delete offsets", is_certain=outcome is not None, group=group, count=len(named))
     if outcome is None:
         return Code.COORDINATOR_NOT_AVAILABLE
     return Code.NONE if outcome.is_done else Code.REBALANCE_IN_PROGRESS
@@ -147,7 +152,7 @@ async def delete_offsets(broker: Broker, request: Request) -> Response:
             partitions.append({"partition_index": one.partition_index, "error_code": code})
         topics.append({"name": entry.name, "partitions": partitions})
     while found and error == Code.NONE:
-        error = await _delete_offsets(broker, name, found)
+        error = await _delete_offsets(broker, request, name, found)
         found = found[GROUP_OFFSETS_PER_COMMAND_MAX:]
     return {"topics": topics} if error == Code.NONE else {"error_code": error}
 

@@ -14,6 +14,7 @@ from loggos.protocols.kafka.schema import UUID_BYTES
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.addresses import BrokerEndpoint, broker_endpoints
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.audit import audited
 from loggos.streams.topics.commands import topic_name_error
 from loggos.streams.topics.creation import TopicSpec
 from loggos.streams.topics.table_rows import PartitionRow, Topic
@@ -130,7 +131,8 @@ async def _create_automatically(broker: Broker, request: Request, name: str) -> 
             return
         if not caller.may_create_topic(name):
             raise KafkaError(Code.TOPIC_AUTHORIZATION_FAILED, f"the user may not create topic {name}")
-    await broker.create_topic(TopicSpec(name))
+    with audited(request, "create topic automatically", topic=name):
+        await broker.create_topic(TopicSpec(name))
 
 
 def _topic(broker: Broker, topic: Topic) -> dict[str, Any]:

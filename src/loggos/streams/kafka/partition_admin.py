@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from enum import IntEnum
+from itertools import islice
 from typing import Any, Final
 
 from loggos.base.limits import ELECTIONS_PER_COMMAND_MAX
@@ -13,12 +14,14 @@ from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.topic_config import DELETE
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.audit import audited
 from loggos.streams.replicas.partition import LocalReplica as Replica
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.changes import DeleteBefore, ElectPreferred, ElectUnclean, ReassignPartition
 from loggos.streams.topics.table_rows import PartitionRow
 
 HIGH_WATERMARK: Final = -1  # in place of an offset in DeleteRecords
+AUDITED_PARTITIONS_MAX: Final = 100  # that the audit line of an election names; it counts them all
 DONE: Final = {"error_code": Code.NONE, "error_message": None}
 
 
@@ -59,8 +62,12 @@ async def elect_leaders(broker: Broker, request: Request) -> Response:
         except KafkaError as failure:
             if message.topic_partitions is not None or failure.code != Code.ELECTION_NOT_NEEDED:
                 answers[key] = {"error_code": failure.code, "error_message": failure.reason}
+    election = ElectionType(message.election_type)
+    partitions = " ".join([f"{name}/{number}" for name, number in islice(commands, AUDITED_PARTITIONS_MAX)])
+    action = f"elect {election.name.lower()} leaders"
     try:
-        await broker.execute(list(_elections(commands.values(), ElectionType(message.election_type))), Code.ELECTION_NOT_NEEDED)
+        with audited(request, action, changes_nothing=not commands, count=len(commands), partitions=partitions):
+            await broker.execute(list(_elections(commands.values(), election)), Code.ELECTION_NOT_NEEDED)
         answers |= dict.fromkeys(commands, DONE)
     except KafkaError as failure:
         answers |= {key: {"error_code": failure.code, "error_message": failure.reason} for key in commands}
@@ -100,7 +107,7 @@ async def alter_reassignments(broker: Broker, request: Request) -> Response:
     """Handle AlterPartitionReassignments."""
     may_change = request.message.allow_replication_factor_change
     moves = [(topic.name, one) for topic in request.message.topics for one in topic.partitions]
-    answers = await asyncio.gather(*[_reassign(broker, name, one, may_change) for name, one in moves])
+    answers = await asyncio.gather(*[_reassign(broker, request, name, one, may_change) for name, one in moves])
     topics: dict[str, list[dict[str, Any]]] = {topic.name: [] for topic in request.message.topics}
     for (name, one), answer in zip(moves, answers, strict=True):
         topics[name].append({"partition_index": one.partition_index, **answer})
@@ -111,7 +118,7 @@ async def alter_reassignments(broker: Broker, request: Request) -> Response:
     }
 
 
-async def _reassign(broker: Broker, name: str, asked: Any, may_change: bool) -> dict[str, Any]:
+async def _reassign(broker: Broker, request: Request, name: str, asked: Any, may_change: bool) -> dict[str, Any]:
     """Start the reassignment of one partition, or cancel the one in progress if `asked.replicas` is null.
 
     Return its result fields.
@@ -126,7 +133,9 @@ async def _reassign(broker: Broker, name: str, asked: Any, may_change: bool) -> 
                 raise KafkaError(Code.NO_REASSIGNMENT_IN_PROGRESS, "the partition has no reassignment in progress")
         else:
             _check_assignment(broker, row, nodes, may_change)
-        await broker.execute([ReassignPartition(row.topic, row.number, row.epoch, nodes)], Code.INVALID_REPLICA_ASSIGNMENT)
+        action = "reassign partition" if nodes else "cancel reassignment"
+        with audited(request, action, topic=name, partition=row.number, replicas=list(nodes)):
+            await broker.execute([ReassignPartition(row.topic, row.number, row.epoch, nodes)], Code.INVALID_REPLICA_ASSIGNMENT)
     except KafkaError as failure:
         return {"error_code": failure.code, "error_message": failure.reason}
     return DONE
@@ -204,12 +213,12 @@ async def delete_records(broker: Broker, request: Request) -> Response:
     """Handle DeleteRecords. The offset -1 stands for the high watermark."""
     topics = []
     for asked in request.message.topics:
-        found = [await _delete_before(broker, asked.name, one.partition_index, one.offset) for one in asked.partitions]
+        found = [await _delete_before(broker, request, asked.name, one.partition_index, one.offset) for one in asked.partitions]
         topics.append({"name": asked.name, "partitions": found})
     return {"topics": topics}
 
 
-async def _delete_before(broker: Broker, name: str, number: int, offset: int) -> dict[str, Any]:
+async def _delete_before(broker: Broker, request: Request, name: str, number: int, offset: int) -> dict[str, Any]:
     try:
         replica = _leader_replica(broker, name, number)
         assert replica.leader_state is not None
@@ -218,7 +227,11 @@ async def _delete_before(broker: Broker, name: str, number: int, offset: int) ->
         offset = replica.leader_state.watermark if offset == HIGH_WATERMARK else offset
         if not 0 <= offset <= replica.leader_state.watermark:
             raise KafkaError(Code.OFFSET_OUT_OF_RANGE, f"offset {offset} is negative or above the high watermark")
-        await broker.execute([DeleteBefore(*replica.row.key, replica.leader_state.epoch, offset)], Code.NOT_LEADER_OR_FOLLOWER)
+        command = DeleteBefore(*replica.row.key, replica.leader_state.epoch, offset)
+        # Kafka Streams repeats its request every 30 s, also when there is nothing to delete.
+        is_repeated = offset <= replica.log.start
+        with audited(request, "delete records", changes_nothing=is_repeated, topic=name, partition=number, before=offset):
+            await broker.execute([command], Code.NOT_LEADER_OR_FOLLOWER)
     except KafkaError as failure:
         return {"partition_index": number, "low_watermark": -1, "error_code": failure.code}
     return {"partition_index": number, "low_watermark": replica.log.start}

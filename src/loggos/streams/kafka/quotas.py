@@ -11,6 +11,7 @@ from loggos.node.config import parse_ip
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.audit import audited
 from loggos.streams.quotas.commands import DEFAULT_ENTITY, ChangeQuota, Entity, EntityType, Quota, QuotaType
 
 _WHOLE: Final = (QuotaType.PRODUCED, QuotaType.CONSUMED, QuotaType.CONNECTIONS)  # these must be whole numbers
@@ -84,7 +85,10 @@ async def alter_quotas(broker: Broker, request: Request) -> Response:
         try:
             command = _change(entry)
             if not request.message.validate_only:
-                await broker.execute([command], Code.INVALID_REQUEST)
+                whose = "; ".join([f"{each.entity_type}={each.entity_name or '<default>'}" for each in entry.entity])
+                limits = "; ".join([f"{each.key}={'none' if each.remove else each.value}" for each in entry.ops])
+                with audited(request, "change quota", entity=whose, limits=limits):
+                    await broker.execute([command], Code.INVALID_REQUEST)
         except KafkaError as failure:
             answer |= {"error_code": failure.code, "error_message": failure.reason}
         answers.append(answer)

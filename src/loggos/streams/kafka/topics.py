@@ -9,6 +9,7 @@ from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.schema import UUID_BYTES
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, Request, Response
+from loggos.streams.kafka.audit import audited
 from loggos.streams.kafka.config_entries import topic_configs
 from loggos.streams.kafka.throttling import MUTATIONS
 from loggos.streams.topics.commands import DropTopic
@@ -29,7 +30,9 @@ async def _create(broker: Broker, request: Request, entry: Any, times: int) -> d
     try:
         if times > 1:
             raise KafkaError(Code.INVALID_REQUEST, f"the request names topic {entry.name} {times} times")
-        created = await broker.create_topic(_topic_spec(entry), validate_only=request.message.validate_only)
+        validate_only = request.message.validate_only
+        with audited(request, "create topic", changes_nothing=validate_only, topic=entry.name):
+            created = await broker.create_topic(_topic_spec(entry), validate_only=validate_only)
     except KafkaError as failure:
         return {"name": entry.name, "error_code": failure.code, "error_message": failure.reason}
     topic = broker.topics.topics.get(created.id)
@@ -76,7 +79,8 @@ async def _extend(broker: Broker, request: Request, entry: Any, times: int) -> d
         nodes = None if entry.assignments is None else tuple([tuple(each.broker_ids) for each in entry.assignments])
         commands = broker.plan_partitions(topic, entry.count, nodes)
         if not request.message.validate_only:
-            await broker.execute(commands, Code.INVALID_PARTITIONS)
+            with audited(request, "add partitions", topic=topic.name, partitions=entry.count):
+                await broker.execute(commands, Code.INVALID_PARTITIONS)
     except KafkaError as failure:
         return {"name": entry.name, "error_code": failure.code, "error_message": failure.reason}
     return {"name": entry.name}
@@ -86,7 +90,7 @@ async def delete_topics(broker: Broker, request: Request) -> Response:
     """Handle DeleteTopics."""
     wanted = [(one.name, one.topic_id) for one in request.message.topics] + [(name, b"") for name in request.message.topic_names]
     had = _partition_count(broker)
-    answers = [await _delete(broker, name, topic_id, times) for (name, topic_id), times in Counter(wanted).items()]
+    answers = [await _delete(broker, request, name, topic_id, times) for (name, topic_id), times in Counter(wanted).items()]
     return {"responses": answers, MUTATIONS: max(had - _partition_count(broker), 0)}
 
 
@@ -94,7 +98,7 @@ def _partition_count(broker: Broker) -> int:
     return len(broker.topics.partitions)
 
 
-async def _delete(broker: Broker, name: str | None, topic_id: bytes, times: int) -> dict[str, Any]:
+async def _delete(broker: Broker, request: Request, name: str | None, topic_id: bytes, times: int) -> dict[str, Any]:
     try:
         if times > 1:
             raise KafkaError(Code.INVALID_REQUEST, f"the request names a topic {times} times")
@@ -103,7 +107,8 @@ async def _delete(broker: Broker, name: str | None, topic_id: bytes, times: int)
         if has_name == has_id:
             raise KafkaError(Code.INVALID_REQUEST, "give either the name of a topic or its id, and leave the other null")
         topic = named(broker, name, topic_id)
-        await broker.execute([DropTopic(topic.id)], Code.UNKNOWN_TOPIC_OR_PARTITION)
+        with audited(request, "delete topic", topic=topic.name):
+            await broker.execute([DropTopic(topic.id)], Code.UNKNOWN_TOPIC_OR_PARTITION)
     except KafkaError as failure:
         return {
             "name": name,
