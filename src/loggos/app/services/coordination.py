@@ -11,6 +11,7 @@ from loggos.app.services.base import NodeService, ServiceContext
 from loggos.app.services.registry import client_ports
 from loggos.app.zookeeper_monitoring import extra_monitor_values, members_text
 from loggos.coordination import metrics
+from loggos.coordination.config_watch import ConfigWatch
 from loggos.coordination.service import ZOOKEEPER_VERSION, CoordinationService, ServiceOptions
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper.secured import SecuredServer
@@ -103,6 +104,7 @@ class CoordinationNodeService(NodeService):
         node = context.config.node
         self.service = self._service_type(replica, self.machine, env.clock, env.entropy, env.spawner, node=node, options=options)
         self._update_mode()
+        ConfigWatch(self.service)
         self.service.start()
         metrics.register(self.service, context.metrics)
 

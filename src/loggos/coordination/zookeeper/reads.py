@@ -21,6 +21,7 @@ from loggos.base.errors import ClientError, FrameError, OverloadedError
 from loggos.base.ids import SessionId
 from loggos.base.limits import MULTI_READ_BYTES_MAX, MULTI_READS_MAX
 from loggos.coordination.acl import DIGEST, OPEN_ACL, READ_ACL, Identities, permits
+from loggos.coordination.config_watch import config_version
 from loggos.coordination.paths import CONFIG, LISTENERS, QUOTA, QUOTA_STATS, ROOT
 from loggos.coordination.service import ClientConnection, CoordinationService
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
@@ -169,6 +170,8 @@ def _client_view(client: ReadingClient, path: bytes, node: Znode) -> Znode:
     shown.children = node.children
     shown.creates = node.creates
     shown.pzxid = node.pzxid
+    if path == CONFIG:  # as in ZooKeeper, its mzxid is the version of the member list
+        shown.mzxid = config_version(data) or shown.mzxid
     return shown
 
 
@@ -408,7 +411,7 @@ def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persiste
     nodes = client.service.machine.tree.nodes
     for path in data:
         node = nodes.get(path)
-        if node is not None and node.mzxid <= seen:
+        if node is not None and node.mzxid <= seen and not (path == CONFIG and _may_have_missed_members(client)):
             _watch(client, path, DATA)
         else:
             _notify_missed(client, path, node, EVENT_CHANGED)
@@ -429,6 +432,11 @@ def _set_watches(client: ReadingClient, xid: int, frame: bytes, *, with_persiste
     for path in recursive:
         _watch(client, path, RECURSIVE)
     return encode_reply(xid, client.service.index, 0)
+
+
+def _may_have_missed_members(client: ReadingClient) -> bool:
+    """Return whether the members have ever changed. A client's last zxid does not show which of the changes it has seen."""
+    return config_version(client.service.options.members()) > 0
 
 
 def _notify_missed(client: ReadingClient, path: bytes, node: Znode | None, event: int) -> None:

@@ -1,0 +1,56 @@
+"""Watches on /zookeeper/config, whose data is generated from the cluster's members."""
+
+from __future__ import annotations
+
+from loggos.coordination.config_watch import ConfigWatch
+from loggos.coordination.paths import CONFIG
+from loggos.coordination.service import ServiceOptions
+from loggos.coordination.watches import EVENT_CHANGED
+from loggos.coordination.zookeeper import codec
+from tests.coordination import kit
+from tests.coordination.fake_log import FakeCell
+from tests.coordination.raw_client import Event, RawClient, in_loop
+from tests.coordination.secured_kit import set_watches_body
+
+
+class ChangingCell(FakeCell):
+    def __init__(self):
+        self.text = b"server.1=h:1:2:participant;h:3\nversion=0"
+        super().__init__(options=ServiceOptions(members=lambda: self.text))
+        ConfigWatch(self.start().services[1])
+
+    def change(self, version):
+        self.text = b"server.%d=h:1:2:participant;h:3\nversion=%x" % (version, version)
+        self.advance(0.1)
+
+
+def events(received):
+    return [each[:2] for each in received if isinstance(each, Event)]
+
+
+@in_loop
+async def test_a_change_of_members_fires_each_watch_and_changes_the_mzxid():
+    cell = ChangingCell()
+    once, always = await RawClient(cell).connect(), await RawClient(cell).connect()
+    await once.do(once.get(CONFIG, watch=True))
+    await always.do(always.add_watch(CONFIG, 0))
+    cell.advance(0.1)
+    assert once.received() == always.received() == []
+    cell.change(0x1A)
+    cell.change(0x2B)
+    assert events(once.received()) == [(EVENT_CHANGED, CONFIG)]
+    assert events(always.received()) == [(EVENT_CHANGED, CONFIG)] * 2
+    (reply,) = await once.do(once.exists(CONFIG))
+    assert kit.parse_stat(reply.body).mzxid == 0x2B, "kazoo's DataWatch and Curator's caches ignore an event without that"
+
+
+@in_loop
+async def test_a_restored_watch_fires_if_the_members_have_ever_changed():
+    cell = ChangingCell()
+    body = codec.INT64.pack(1 << 40) + set_watches_body(data=[CONFIG])[8:]
+    client = await RawClient(cell).connect()
+    assert events(await client.do(client.request(codec.OP_SET_WATCHES2, body))) == []
+    cell.change(5)
+    assert events(client.received()) == [(EVENT_CHANGED, CONFIG)]
+    late = await RawClient(cell).connect()
+    assert events(await late.do(late.request(codec.OP_SET_WATCHES2, body))) == [(EVENT_CHANGED, CONFIG)]
