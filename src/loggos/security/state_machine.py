@@ -91,9 +91,9 @@ class ChangeGrants(Command, frozen=True, tag=6):
 class AlterScram(Command, frozen=True, tag=7):
     """Log command for Kafka's AlterUserScramCredentials, which sets and deletes a user's SCRAM verifiers.
 
-    A missing user is created. Every secret that has a verifier for an affected mechanism is removed as a whole, so that a changed
-    password does not leave the old one valid for other ways of signing in. `is_delegated` means that the requester is not an
-    administrator, and may therefore change only users that have no rights outside Kafka.
+    A missing user is created. A generated secret is removed as a whole, so that it does not stay valid for other ways of signing
+    in. A password that was set in this way keeps its verifier for the other mechanism, as in Kafka. `is_delegated` means that the
+    requester is not an administrator, and may therefore change only users that have no rights outside Kafka.
     """
 
     name: str
@@ -228,8 +228,11 @@ class UsersStateMachine(TableStateMachine):
             raise CommandRejectedError(f"user {command.name} has no such SCRAM credential")
         changed = {*command.delete, *(verifier.mechanism for verifier in command.upsert)}
         credentials = [each for each in user.credentials if changed.isdisjoint(one.mechanism for one in each.scram)]
-        if command.upsert:
-            credentials.append(_dated(Credential(scram=command.upsert), index, stamps))
+        # These move to a credential with another id, so that every connection that used the changed password is closed.
+        passwords = [each for each in user.credentials if not each.sha256 and each not in credentials]
+        kept = [verifier for each in passwords for verifier in each.scram if verifier.mechanism not in changed]
+        if command.upsert or kept:
+            credentials.append(_dated(Credential(scram=(*kept, *command.upsert)), index, stamps))
         self._put_credentials(user, tuple(credentials))
         return 0
 

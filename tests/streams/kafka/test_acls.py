@@ -156,6 +156,18 @@ def test_a_scram_password_is_set_changed_and_deleted(broker, caplog):
     assert [each.error_code for each in results] == [Code.RESOURCE_NOT_FOUND, Code.DUPLICATE_RESOURCE]
 
 
+def test_one_request_sets_both_mechanisms_and_each_can_be_changed_alone(broker, admin):
+    """Kafka's manual sets both at once: `--add-config 'SCRAM-SHA-256=[password=…],SCRAM-SHA-512=[password=…]'`."""
+    sha_512 = upsertion("ann", mechanism=2, salted_password=hashlib.pbkdf2_hmac("sha512", b"password", b"salt", 4097))
+    works = lambda: [not scram(broker.connect(), "ann", "password", f"SCRAM-SHA-{bits}")[0].error_code for bits in (256, 512)]
+    assert alter(admin, upsertion("ann"), sha_512 | {"iterations": 1}) == [Code.UNACCEPTABLE_CREDENTIAL]
+    assert "ann" not in broker.users.users
+    assert alter(admin, upsertion("ann"), sha_512) == [0] and works() == [True, True]
+    connected = broker.connect()
+    assert not scram(connected, "ann", "password")[0].error_code
+    assert alter(admin, deletions=["ann"]) == [0] and works() == [False, True] and connected.is_closed
+
+
 def test_a_password_replaces_a_generated_secret_for_all_mechanisms(broker, admin):
     broker.change(AddUser("ann", (), make_credential("ann", SECRET)))
     before = broker.signed_in("ann")

@@ -55,47 +55,50 @@ def _describe(users: UsersStateMachine, name: str) -> dict[str, Any]:
 
 
 async def alter_users(broker: Broker, request: Request) -> Response:
-    """Handle AlterUserScramCredentials. As in Apache Kafka, a request can make one change for each user."""
+    """Handle AlterUserScramCredentials. A request can make one change for each user and mechanism."""
     caller = caller_of(request)
     if caller.principal.is_anonymous:
         return security.alter_users(broker, request)
     await caller.access.catch_up()
-    entries = [*request.message.deletions, *request.message.upsertions]
-    counts = Counter([entry.name for entry in entries])
+    by_user: dict[str, list[Any]] = {}
+    for entry in (*request.message.deletions, *request.message.upsertions):
+        by_user.setdefault(entry.name, []).append(entry)
     results = []
-    for name, entry in {entry.name: entry for entry in entries}.items():
+    for name, entries in by_user.items():
         try:
-            if counts[name] == 1:
-                await _alter(broker, caller, entry)
-            results.append({"user": name, **(DONE if counts[name] == 1 else _TWICE)})
+            await _alter(broker, caller, name, entries)
+            results.append({"user": name, **DONE})
         except KafkaError as failure:
             results.append({"user": name, **error_fields(failure)})
     return {"results": results}
 
 
-async def _alter(broker: Broker, caller: Caller, entry: Any) -> None:
-    """Set or delete one user's SCRAM password, as `entry` of an AlterUserScramCredentials request asks.
+async def _alter(broker: Broker, caller: Caller, name: str, entries: list[Any]) -> None:
+    """Set or delete the SCRAM passwords of the user `name`, all or none, as `entries` of the request ask.
 
-    Raises KafkaError if the change is invalid or not allowed, or if it is unknown whether it was committed.
+    Raises KafkaError if a change is invalid or not allowed, or if it is unknown whether the changes were committed.
     """
     users = caller.access.users
-    mechanism = MECHANISMS.get(entry.mechanism)
-    if mechanism is None:
+    if any(entry.mechanism not in MECHANISMS for entry in entries):
         raise KafkaError(Code.UNSUPPORTED_SASL_MECHANISM, f"the mechanism must be {' or '.join(MECHANISMS.values())}")
+    changes = {MECHANISMS[entry.mechanism]: entry for entry in entries}
+    if len(changes) < len(entries):
+        raise KafkaError(Code.DUPLICATE_RESOURCE, "the request changes this user's password twice for one mechanism")
     is_delegated = not caller.principal.is_admin
-    if is_delegated and not users.is_kafka_only(entry.name):
-        caller.access.record_denial(caller.principal, "alter the secret of user", entry.name, caller.client)
+    if is_delegated and not users.is_kafka_only(name):
+        caller.access.record_denial(caller.principal, "alter the secret of user", name, caller.client)
         reason = "only an administrator may change a user that has a role, a generated secret, or grants on znodes or files"
         raise KafkaError(Code.CLUSTER_AUTHORIZATION_FAILED, reason)
-    if hasattr(entry, "salted_password"):
-        action = "set SCRAM password"
-        command = AlterScram(entry.name, upsert=(_verifier(mechanism, entry),), is_delegated=is_delegated)
-    elif mechanism in _iterations(users, entry.name):
-        action = "delete SCRAM password"
-        command = AlterScram(entry.name, delete=(mechanism,), is_delegated=is_delegated)
-    else:
-        raise KafkaError(Code.RESOURCE_NOT_FOUND, f"there is no such user with a {mechanism} credential")
-    await change_users(broker, caller, command, Code.UNACCEPTABLE_CREDENTIAL, action, name=entry.name, mechanism=mechanism)
+    deleted = tuple([mechanism for mechanism, entry in changes.items() if not hasattr(entry, "salted_password")])
+    for mechanism in deleted:
+        if mechanism not in _iterations(users, name):
+            raise KafkaError(Code.RESOURCE_NOT_FOUND, f"there is no such user with a {mechanism} credential")
+    verifiers = tuple([_verifier(mechanism, entry) for mechanism, entry in changes.items() if mechanism not in deleted])
+    action = "set SCRAM password" if verifiers else "delete SCRAM password"
+    details = {"name": name, "mechanism": ",".join([each.mechanism for each in verifiers] or deleted)}
+    details |= {"deleted": ",".join(deleted)} if verifiers and deleted else {}
+    command = AlterScram(name, verifiers, deleted, is_delegated)
+    await change_users(broker, caller, command, Code.UNACCEPTABLE_CREDENTIAL, action, **details)
 
 
 def _verifier(mechanism: str, entry: Any) -> ScramVerifier:
