@@ -7,6 +7,7 @@ log, and holds the replication connections to the other brokers. Kafka's request
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 
@@ -135,6 +136,7 @@ class Broker(BaseLogListener):
         self._is_sweep_wanted = self._is_sweeping = False
         self.full_nodes: dict[int, None] = {}  # nodes whose disks are known to be full
         self.traffic = TrafficByTopic()
+        self.request_errors: Counter[tuple[str, Code]] = Counter()  # of Produce and Fetch, by API and error code
         self.isr_shrinks = 0
         self.isr_expands = 0
         self.disk_writes = 0

@@ -16,6 +16,7 @@ from typing import Final
 
 from loggos.node.metric_specs import MetricSpec
 from loggos.node.metrics import label_key
+from loggos.protocols.kafka.errors import Code
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.server import KafkaServer
 from loggos.streams.traffic import OTHER, TopicTraffic
@@ -126,6 +127,10 @@ def _by_topic(read: Callable[[TopicTraffic], int]) -> Callable[[BrokerMetrics], 
     return lambda source: {topic: read(traffic) for topic, traffic in source.broker.traffic.by_label.items()}
 
 
+def _request_errors(source: BrokerMetrics) -> Mapping[str, int]:
+    return {label_key(api, Code(code).name): count for (api, code), count in source.broker.request_errors.items()}
+
+
 METRICS: Final[tuple[MetricSpec[BrokerMetrics], ...]] = (
     MetricSpec(
         "counter",
@@ -160,6 +165,20 @@ METRICS: Final[tuple[MetricSpec[BrokerMetrics], ...]] = (
         "loggos_streams_request_duration_seconds",
         "Time from reading a Kafka request until its response is ready. Fetch and JoinGroup include their intended wait.",
         lambda source: source.server.durations,
+        labels=("api",),
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_streams_request_errors_total",
+        "Produced batches and Fetch requests that failed, by Kafka's error code. Denials are in loggos_data_denials_total.",
+        _request_errors,
+        labels=("api", "error"),
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_streams_requests_unanswered_total",
+        "Kafka requests at which the broker closed the connection: they were malformed or unsupported, or it was not ready.",
+        lambda source: source.server.unanswered,
         labels=("api",),
     ),
     MetricSpec(

@@ -22,9 +22,10 @@ from loggos.streams.kafka.authorization import RULES
 from loggos.streams.kafka.callers import AUDITED_DENIALS_MAX
 from loggos.streams.kafka.secure_server import secure_apis
 from loggos.streams.log.batch_header import HEADER, TRANSACTIONAL
+from loggos.streams.metrics import METRICS, BrokerMetrics
 from loggos.streams.state_machine import STREAMS
 from loggos.streams.topics.commands import CreateTopic
-from tests.streams.kafka.secured_broker import encode, grant, secured_broker
+from tests.streams.kafka.secured_broker import encode, framed, grant, secured_broker
 
 TOPIC, GROUP, CLUSTER, TXN = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER, ResourceType.TRANSACTIONAL_ID
 READ, WRITE, CREATE, DELETE, ALTER = Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE, Operation.ALTER
@@ -471,3 +472,17 @@ def test_the_index_of_grants_answers_as_the_principal_does():
         rights = IndexedRights(principal)
         for asked in [(operation(), TOPIC, name()) for _ in range(20)]:
             assert rights.allows(*asked) == principal.allows(*asked), (grants, asked)
+
+
+def test_failed_requests_are_counted_by_api_and_error(broker):
+    client = broker.client(*EVERYTHING)
+    for topic in ("t", "absent"):
+        client.ask("Produce", 9, produce(topic))
+        client.ask("Fetch", 12, fetch(topic))
+    assert client.exchange(framed(encode("Fetch", 12, fetch("t"))[4:-8])) is None
+    assert broker.client().exchange(framed(struct.pack(">hhih", 999, 0, 1, -1))) is None
+    read = {spec.name: spec.read for spec in METRICS}
+    source = BrokerMetrics(broker.broker, broker.server)
+    errors = {"Produce,UNKNOWN_TOPIC_OR_PARTITION": 1, "Fetch,UNKNOWN_TOPIC_OR_PARTITION": 1}
+    assert read["loggos_streams_request_errors_total"](source) == errors
+    assert read["loggos_streams_requests_unanswered_total"](source) == {"Fetch": 1, "unknown": 1}

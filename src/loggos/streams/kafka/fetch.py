@@ -93,6 +93,8 @@ async def fetch(broker: Broker, request: Request) -> Response:
             is_current = True
             await _catch_up(broker)  # the client may have learnt of a new topic before this broker did
             continue
+        if errors:
+            broker.request_errors.update([("Fetch", code) for code in errors])
         left = deadline - loop.time()
         if size.available >= min(message.min_bytes, max_bytes) or left <= 0 or errors or not partitions:
             size.count_as_sent()

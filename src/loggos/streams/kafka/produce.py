@@ -28,12 +28,13 @@ class ProduceState:
     """What a broker keeps between Produce requests.
 
     That is its CPU budget for validating batches, and the sequence number of each producer's last rejected batch, by which it
-    recognises the retry.
+    recognises the retry. `errors` counts failed batches for the broker's metrics.
     """
 
     def __init__(self, broker: Broker) -> None:
         self.validator = Validator(broker.clock)
         self.first_batches = FirstBatches()
+        self.errors = broker.request_errors
 
 
 _STATES: WeakKeyDictionary[Broker, ProduceState] = WeakKeyDictionary()
@@ -146,16 +147,18 @@ class PendingProduce(DeferredResponse):
         result: AppendResult,
     ) -> None:
         answer = {"index": index, "error_code": result.error, "base_offset": result.base, "error_message": result.reason or None}
-        if result.error and result.error == Code.TRANSACTION_ABORTABLE and self._request.version < ABORTABLE_FROM:
-            answer["error_code"] = Code.INVALID_TXN_STATE
         if result.time_ms >= 0:
             answer["log_append_time_ms"] = result.time_ms
         if not isinstance(partition, Code):
             answer["log_start_offset"] = partition.log.start
-        if result.error and batch is not None and batch.producer >= 0:
-            self._state.first_batches.rejected(topic, index, batch)
-        if not self._wants_response and result.error != Code.NONE:
-            self._request.connection.close()  # the only way to make the client refresh its metadata
+        if result.error:
+            self._state.errors["Produce", result.error] += 1
+            if result.error == Code.TRANSACTION_ABORTABLE and self._request.version < ABORTABLE_FROM:
+                answer["error_code"] = Code.INVALID_TXN_STATE
+            if batch is not None and batch.producer >= 0:
+                self._state.first_batches.rejected(topic, index, batch)
+            if not self._wants_response:
+                self._request.connection.close()  # the only way to make the client refresh its metadata
         done.append(answer)
         self._left -= 1
         if not self._left:

@@ -7,7 +7,7 @@ client reconnects when it needs to.
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Awaitable, Iterable, Mapping
 from functools import partial
 from inspect import iscoroutinefunction
@@ -104,6 +104,7 @@ class KafkaServer:
         self._connections_max = connections_max
         self.evicted_connections = 0
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
+        self.unanswered = Counter[str]()  # requests that ended their connection, by API
         self._numbers = count(1)
         self.budget = budget or MemoryBudget()
 
@@ -140,12 +141,17 @@ class KafkaServer:
         served = self._served.get(request.key)
         if served is None or request.version not in served.api.versions:
             if served is None or served.api.name != API_VERSIONS:
+                self.unanswered[served.api.name if served else "unknown"] += 1
                 raise FrameError(f"API {request.key} is not supported in version {request.version}")
             self._respond(
                 served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._advertised_versions(served)]}
             )
             return
-        decoded = Request(self._decode(served, request), request.version, request.client, request.connection)
+        try:
+            decoded = Request(self._decode(served, request), request.version, request.client, request.connection)
+        except FrameError:
+            self.unanswered[served.api.name] += 1
+            raise
         try:
             self._call_handler(served, request, decoded)
         except Exception as error:
@@ -168,6 +174,7 @@ class KafkaServer:
 
         Errors other than NotReadyError and OverloadedError are also passed to the loop's exception handler.
         """
+        self.unanswered[served.api.name] += 1
         request.connection.close()
         if not isinstance(error, NotReadyError | OverloadedError):
             what = f"{served.api.name} {request.version} from {request.connection.host} failed"
