@@ -2,7 +2,8 @@
 
 from collections import deque
 
-from loggos.testing.supervisor import reserve_ports
+from loggos.app.ports import PORTS_PER_NODE
+from loggos.testing.supervisor import BLOCK, reserve_ports
 
 KEPT = 8  # reservations per process; a server that outlives its reservation has bound its ports by then
 _guards = deque()
@@ -15,3 +16,9 @@ def reserved_base(nodes):
     if len(_guards) > KEPT:
         _guards.popleft().close()
     return base
+
+
+def free_ports(count):
+    """Return `count` ports, at most 60, on which nothing listens, and which no other test process is given meanwhile."""
+    first = reserved_base(BLOCK // PORTS_PER_NODE) + PORTS_PER_NODE  # one of the first node's ports holds the reservation
+    return list(range(first, first + count))

@@ -34,8 +34,8 @@ HOST = "127.0.0.1"
 
 @contextmanager
 def listening(host: str = HOST, family: socket.AddressFamily = socket.AF_INET) -> Iterator[int]:
-    """A port that is in use."""
-    with socket.create_server((host, 0), family=family) as server:
+    """A port that is in use, and that no other test process takes afterwards."""
+    with socket.create_server((host, reserved_base(1)), family=family) as server:
         yield server.getsockname()[1]
 
 
@@ -75,7 +75,7 @@ def test_free_ports_are_not_refused_and_not_kept(tmp_path: Path) -> None:
 
 def test_a_port_whose_connections_still_linger_is_free(tmp_path: Path) -> None:
     """A node that is restarted at once must get its port."""
-    with socket.create_server((HOST, 0)) as server:
+    with socket.create_server((HOST, reserved_base(1))) as server:
         port = server.getsockname()[1]
         client = socket.create_connection((HOST, port))
         accepted, _ = server.accept()

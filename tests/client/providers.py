@@ -49,9 +49,7 @@ class Provider(Protocol):
 
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    return reserved_base(1)
 
 
 def four_letter_word(port: int, word: bytes) -> bytes:

@@ -12,13 +12,13 @@ import distributed
 import pytest
 
 import loggos
-from loggos.bench.clusters import free_base_port
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.host.processes import child_environment
 from loggos.jobs.ledger.entries import AttemptStarted
 from tests.interop.cluster import eventually, pythonpath, refused
 from tests.jobs.kit import THREE, outcome, same, text, words
 from tests.jobs.test_poison import picky
+from tests.reserved_ports import reserved_base
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 WORKER_HOSTS = ("127.0.0.2" if sys.platform == "linux" else "127.0.0.1", "127.0.0.1")
@@ -26,7 +26,7 @@ WORKER_HOSTS = ("127.0.0.2" if sys.platform == "linux" else "127.0.0.1", "127.0.
 
 class DaskCluster:
     def __init__(self, folder):
-        self.folder, self.port, self.processes = folder, free_base_port(), []
+        self.folder, self.port, self.processes = folder, reserved_base(1), []
         self.engine = f"dask://127.0.0.1:{self.port}"
 
     def start(self):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -28,6 +27,7 @@ from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.storage_sizes import StorageSizes
 from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from loggos.storage.journal import Journal
+from tests.reserved_ports import free_ports
 
 LEDGER, ECHO = 7, 8
 PEER_PORT = 2185
@@ -411,15 +411,6 @@ class SimSite:
     def crash(self, node: CellNode, **how: Any) -> None:
         self.hosts[node.number].crash(**how)
         node.member = node.server = None
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of the loopback that nobody listens on, all different."""
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [int(one.getsockname()[1]) for one in held]
-    for one in held:
-        one.close()
-    return ports
 
 
 class HostSite:

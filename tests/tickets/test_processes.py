@@ -18,7 +18,7 @@ import pytest
 
 from loggos.host.processes import is_running
 from loggos.node.config import NodeConfig, Ports
-from tests.node.kit import free_ports
+from tests.reserved_ports import free_ports
 from tests.tickets.run import Ticket, judge
 
 pytestmark = pytest.mark.process

@@ -28,7 +28,7 @@ from loggos.host.processes import cpu_seconds, process_tree, rss_bytes, signal_t
 
 NODES: Final = 3
 HOST: Final = "127.0.0.1"
-PORT_RANGE: Final = range(20_000, 32_000, PORTS_PER_NODE * NODES)  # below Linux's ephemeral port range
+PORT_RANGE: Final = range(10_000, 19_900, PORTS_PER_NODE * NODES)  # below the ports that loggos.testing reserves
 
 
 class ClusterError(LoggosError):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 import ssl
 import threading
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ import h11
 
 from loggos.balance.middleware import ReportLoadASGI
 from loggos.balance.middleware.asgi import Application, Message, Receive, Scope, Send
+from tests.reserved_ports import reserved_base
 
 HOST = "127.0.0.1"
 CERTIFICATE = Path(__file__).with_name("users.pem")
@@ -38,9 +38,7 @@ def showing() -> ssl.SSLContext:
 
 
 def free_port() -> int:
-    with socket.create_server((HOST, 0)) as one:
-        port: int = one.getsockname()[1]
-        return port
+    return reserved_base(1)
 
 
 class Behaviour:

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from loggos.bench.clusters import free_base_port
 from loggos.bench.hadoop import Hadoop, Hdfs
 from loggos.client.errors import ConnectError
 from loggos.client.files.filesystem import LoggosFileSystem
@@ -21,6 +20,7 @@ from loggos.host.processes import child_environment
 from loggos.testing import start_cluster
 from loggos.testing.cluster import Cluster
 from tests.interop import maven
+from tests.reserved_ports import reserved_base
 
 MB = 1 << 20
 
@@ -40,7 +40,7 @@ def cell() -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def hdfs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hdfs]:
-    servers = Hdfs(hadoop_in(tmp_path_factory.mktemp("hdfs")), free_base_port(), datanodes=1)
+    servers = Hdfs(hadoop_in(tmp_path_factory.mktemp("hdfs")), reserved_base(1), datanodes=1)
     try:
         servers.start()
         yield servers
@@ -67,7 +67,7 @@ def top() -> str:
 @pytest.fixture(scope="module")
 def with_trash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The HOST:PORT of the WebHDFS of a node that keeps a trash."""
-    home, port = tmp_path_factory.mktemp("node"), free_base_port()
+    home, port = tmp_path_factory.mktemp("node"), reserved_base(1)
     (home / "node.toml").write_text(f"[files]\nport = {port + 2}\ntrash_minutes = 1440\n")
     words = f"node --config node.toml --id 1 --data data --base-port {port} --voter 1=127.0.0.1:{port + 4}".split()
     with subprocess.Popen([sys.executable, "-m", "loggos.cli.main", *words], cwd=home, env=child_environment()) as node:

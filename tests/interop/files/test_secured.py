@@ -22,7 +22,6 @@ import requests
 from msgspec.structs import replace
 
 from loggos.base.errors import ClientError, ConfigError
-from loggos.bench.clusters import free_base_port
 from loggos.cli.fs.main import main
 from loggos.client.admin_api import AdminClient, node_profile
 from loggos.client.errors import ConnectError
@@ -36,6 +35,7 @@ from loggos.security.profile import Profile
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.cli.kit import LOGGOS, environment
 from tests.client.files.servers import hadoop_in
+from tests.reserved_ports import reserved_base
 from tests.security.secured import secured_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
@@ -195,7 +195,7 @@ def test_fsspecs_webhdfs(user):
 @pytest.fixture
 def mixed(tmp_path):
     """A node in mixed mode that keeps a trash: its WebHDFS address, and the profile of a user with a grant on /data."""
-    port = free_base_port()
+    port = reserved_base(1)
     secrets = SecretsDirectory(tmp_path / "secrets")
     secrets.create("test", time.time())
     security = f'[security]\nmode = "mixed"\nsecrets = "{secrets.path}"\n'
