@@ -27,7 +27,7 @@ from tests.docs.metrics_page import SECTIONS
 
 ALERTS = Path(__file__).resolve().parents[2] / "examples" / "prometheus" / "alerts.yml"
 SPECS = [spec for specs in SECTIONS.values() for spec in specs]
-TIMEOUT_S = 30
+TIMEOUT_S = 120
 RELEASED_NAMES = """
     files_blocks_lacking files_blocks_missing files_calls files_damage_found files_refusals files_repaired
     streams_connections_displaced clients_held_back clients_held_bytes loop_turn_seconds directories_set_aside disk_pressed

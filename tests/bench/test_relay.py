@@ -69,6 +69,8 @@ def test_a_cut_process_hears_nothing_until_it_is_healed_and_then_everything() ->
         assert await reader.readexactly(6) == b"before"
         switch.set([os.getpid()], [])
         writer.write(b"during")
+        while not switch.links[0].forward.queued_bytes:  # noqa: ASYNC110 (the relay has no event for it)
+            await asyncio.sleep(0.001)
         await asyncio.sleep(0.05)
         assert switch.links[0].forward.queued_bytes == 6
         switch.set([], [])

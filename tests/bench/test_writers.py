@@ -15,19 +15,27 @@ from tests.bench.fake_server import FakeServer
 PATIENT_S = 30.0  # no test machine is this slow
 
 
-def run(server: FakeServer, during: Callable[[], object], *, seconds: float = 0.5, **plan: float) -> list[dict[str, Any]]:
-    """Write for a while; `during` is called in the middle."""
+def run(server: FakeServer, during: Callable[[], object], **plan: float) -> list[dict[str, Any]]:
+    """Let each writer write, call `during`, and let each write again."""
     events: list[dict[str, Any]] = []
 
     limits = {"gap_ms": PATIENT_S * 1000, "silence_s": PATIENT_S, **plan}
     settings = WritersSpec(addresses=(server.address,), writers=2, gap_ms=limits["gap_ms"], silence_s=limits["silence_s"])
 
+    async def each_writes_more() -> None:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asyncio.sleep(0), server.loop))  # after what `during` queued
+        wanted = {path: server.versions.get(path, 0) + 10 for path in (b"/failover/w00", b"/failover/w01")}
+        while any(server.versions.get(path, 0) < version for path, version in wanted.items()):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
     async def main() -> None:
         closed = asyncio.Event()
-        loop = asyncio.get_running_loop()
-        loop.call_later(seconds / 2, during)
-        loop.call_later(seconds, closed.set)
-        await write_until_closed(settings, events.append, closed)
+        async with asyncio.timeout(PATIENT_S), asyncio.TaskGroup() as group:
+            group.create_task(write_until_closed(settings, events.append, closed))
+            await each_writes_more()
+            during()
+            await each_writes_more()
+            closed.set()
 
     asyncio.run(main())
     return events
@@ -65,7 +73,7 @@ def test_a_silent_server_is_left_and_its_gap_is_told() -> None:
             server.mute = True
             server.loop.call_soon_threadsafe(server.loop.call_later, 0.3, lambda: setattr(server, "mute", False))
 
-        events = run(server, for_a_while, seconds=4.0, gap_ms=100.0, silence_s=0.2)
+        events = run(server, for_a_while, gap_ms=100.0, silence_s=0.2)
     gaps = [event["end"] - event["start"] for event in events if event["event"] == "gap"]
     assert max(gaps) >= 0.3
     assert events[-1]["reconnects"] >= 2

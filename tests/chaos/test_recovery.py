@@ -42,7 +42,7 @@ def test_a_cell_of_three_goes_on_with_the_data_of_one(tmp_path: Path) -> None:
         tokens = [old.exists(holder).czxid]
         lost: list[str] = []
         old.add_listener(lambda state: lost.append(state) if state == KazooState.LOST else None)
-        old.sync("/")
+        wait_agreed(cluster)  # node 3 may not have been in the writes' quorum
         leader = cluster.leader()
         refused = recover(cluster[leader], "--yes")
         assert refused.returncode == 2 and "in use by another process" in refused.stderr
@@ -136,8 +136,8 @@ def test_the_new_cell_may_have_other_voters(tmp_path: Path) -> None:
     with Cluster.running(tmp_path) as cluster:
         zookeeper = client(cluster.hosts)
         zookeeper.create("/kept", b"v")
-        zookeeper.sync("/")
         end(zookeeper)
+        wait_agreed(cluster)  # node 2 may not have been in the write's quorum
         for node in cluster.nodes.values():
             node.kill()
         assert recover(cluster[2], "--yes", "--voters", "2").returncode == 0

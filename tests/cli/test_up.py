@@ -345,8 +345,9 @@ def test_status_of_any_node_is_that_of_the_cell(tmp_path: Path) -> None:
         followers = [place for place in range(3) if answers[place]["mode"] == "follower"]
         assert len(followers) == 2 and [answer["mode"] for answer in answers].count("leader") == 1
         dead = followers[0]
-        os.kill(description["nodes"][dead]["pid"], signal.SIGKILL)
-        wait_gone([psutil.Process(description["nodes"][dead]["pid"])])
+        victim = psutil.Process(description["nodes"][dead]["pid"])
+        victim.kill()
+        wait_gone([victim])
         told = cluster_status(addresses[followers[1]], DEADLINE_S)
         assert ["error" in answer for answer in told] == [place == dead for place in range(3)]
         told_by = addresses[followers[1]]

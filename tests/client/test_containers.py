@@ -73,6 +73,7 @@ def test_folder_that_went_is_made_again(connect: Connect, path: str) -> None:
 def test_waiter_whose_folder_is_deleted_stands_again(connect: Connect, path: str) -> None:
     one, two = connect(), connect()
     one.lock(path).acquire()
+    two.kazoo.sync(path)  # a server that has not heard of the folder would find nothing to delete
     two.kazoo.delete(path, recursive=True)
     with two.lock(path, timeout=60) as held:
         held.check()
@@ -96,6 +97,7 @@ def without_rights(connect: Connect, path: str) -> Cluster:
     owner, other = connect(auth=[("digest", "me:secret")]), connect()
     other.kazoo.ensure_path(path.rpartition("/")[0])  # that of other tests, too
     owner.kazoo.create(path, b"", acl=[make_acl("auth", "", all=True)])
+    other.kazoo.sync(path)
     return other
 
 

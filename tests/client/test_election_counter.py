@@ -201,11 +201,18 @@ def test_counter_is_exact_when_replies_are_lost(connect: Connect, proxy: Proxy, 
 
 
 def test_counter_says_when_it_cannot_know(connect: Connect, proxy: Proxy, hosts: str, path: str) -> None:
-    cluster, other = connect(proxy.hosts, timeout_s=2.0), connect()
+    cluster, other = connect(proxy.hosts, timeout_s=4.0, operation_timeout_s=60.0), connect()
     counter = cluster.counter(path)
     counter.add()
+    marker = cluster.kazoo.create(f"{path}-session", ephemeral=True)
+    other.kazoo.sync(marker)
+
+    def heal_after_the_session() -> None:
+        wait_until(lambda: other.kazoo.exists(marker) is None)
+        proxy.heal()
+
     proxy.lose_reply_to(MULTI, then_refuse=True)
-    healer = threading.Timer(cluster.session_timeout_s + 3.0, proxy.heal)  # long after the session's end
+    healer = threading.Thread(target=heal_after_the_session)
     healer.start()
     with pytest.raises(OutcomeUnknown, match="session ended"):
         counter.add()

@@ -105,10 +105,12 @@ def test_processes_increment_under_the_lock_without_losing_one(
     while waiting:
         holder = _first_to_speak(waiting)
         tokens.append(int(holder.line()))
+        cluster.kazoo.sync(path)  # the last holder may have written through another server
         number = int(cluster.kazoo.get(f"{path}-data")[0])
         assert holder.tell(f"write {path}-data {number + 1}") == "ok"
         assert holder.tell("release") == "ok"
         waiting.remove(holder)
+    cluster.kazoo.sync(path)
     assert cluster.kazoo.get(f"{path}-data")[0] == b"4"
     assert tokens == sorted(tokens) and len(set(tokens)) == 4
 

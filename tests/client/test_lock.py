@@ -7,6 +7,7 @@ import struct
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
@@ -27,17 +28,19 @@ def wait_until(condition: Callable[[], bool], seconds: float = 300.0) -> None:
 def end_session(cluster: Cluster, hosts: str) -> None:
     """End a session behind its client's back, as an expiry would: attach to it and close it, in one breath.
 
-    Again if the client comes back in between: then the server answers the attaching alone; and if the server has no leader yet.
+    Again if the client comes back in between: then the server answers the attaching alone; and if it is restarting or has no leader.
     """
-    session, password = cluster.kazoo.client_id
+    while (identity := cluster.kazoo.client_id) is None:  # it may just have noticed that its server was killed
+        time.sleep(0.02)
+    session, password = identity
     host, port = hosts.split(",")[0].rsplit(":", 1)
     attach = struct.pack(">iqiqi16s?", 0, 0, 6000, session, 16, password, False)
     close = struct.pack(">ii", 1, -11)
     closed = False
     while not closed:
-        with socket.create_connection((host, int(port)), timeout=10) as connection:
+        answers = b""
+        with suppress(ConnectionError), socket.create_connection((host, int(port)), timeout=60) as connection:
             connection.sendall(b"".join(struct.pack(">i", len(frame)) + frame for frame in (attach, close)))
-            answers = b""
             while received := connection.recv(4096):
                 answers += received
         if not answers:

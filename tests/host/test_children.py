@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -40,9 +41,10 @@ def number_of(path: Path) -> int:
 def until_gone(pid: int) -> None:
     """Or left as a zombie, where nobody collects the orphans of others."""
     deadline = time.monotonic() + DEADLINE_S
-    while psutil.pid_exists(pid) and is_running(psutil.Process(pid)):
-        assert time.monotonic() < deadline, f"process {pid} goes on"
-        time.sleep(0.01)
+    with suppress(psutil.NoSuchProcess):
+        while is_running(psutil.Process(pid)):
+            assert time.monotonic() < deadline, f"process {pid} goes on"
+            time.sleep(0.01)
 
 
 def start_parent(directory: Path) -> subprocess.Popen[bytes]:
@@ -88,9 +90,11 @@ def test_what_a_child_logs_is_in_its_directory(tmp_path: Path) -> None:
 
 
 def test_a_child_that_dies_while_it_is_being_started_is_reported_as_ended(tmp_path: Path) -> None:
+    others = set(psutil.Process().children())
+
     def kill_child() -> None:
         """Runs while `start` waits for the pipes, and blocks the loop until the child's end of them is closed."""
-        (child,) = [each for each in psutil.Process().children() if str(tmp_path / "a") in each.cmdline()]
+        (child,) = set(psutil.Process().children()) - others
         child.kill()
         until_gone(child.pid)
 

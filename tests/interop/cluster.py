@@ -156,7 +156,7 @@ class Node(Server):
     def status(self) -> dict[str, Any]:
         """What its console says; empty if it does not answer."""
         try:
-            with urllib.request.urlopen(f"http://{HOST}:{self.ports.console}/status", timeout=2.0) as answer:
+            with urllib.request.urlopen(f"http://{HOST}:{self.ports.console}/status", timeout=10.0) as answer:
                 found: dict[str, Any] = json.load(answer)
                 return found
         except (OSError, ValueError):

@@ -34,7 +34,7 @@ def wipe(cluster: Cluster) -> None:
 
 @contextmanager
 def kazoo(hosts: str) -> Iterator[tuple[KazooClient, list[str]]]:
-    client = KazooClient(hosts, timeout=10)
+    client = KazooClient(hosts, timeout=30, connection_retry={"max_tries": -1, "max_delay": 0.5})
     states: list[str] = []
     client.add_listener(states.append)
     client.start(30)

@@ -14,6 +14,7 @@ from loggos.cli.node_settings import MachineOptions
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.security.join_tokens import JoinToken, parse_token
 from loggos.security.profile import load_profile
+from tests.app.erasure.kit import files_in
 from tests.cli.kit import DEADLINE_S, error_line, loggos
 from tests.members.machines import Machine, eventually
 from tests.reserved_ports import reserved_base
@@ -71,7 +72,7 @@ def test_init_two_joins_and_a_removal(site, tmp_path):
     eventually(lambda: site.roles() == {1: "voter", 2: "voter", 3: "voter"}, "three voters")
     eventually(lambda: site.api.call("members/list")[1]["zone"] == "west", "the zone")
     visible = [str((each.cmdline(), each.environ())) for machine in (two, three) for each in machine.processes()]
-    stored = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()]
+    stored = files_in(tmp_path).values()
     for secret in (parse_token(first).secret, parse_token(second).secret):
         assert not any(secret in text for text in visible) and not any(secret.encode() in data for data in stored)
 

@@ -3,8 +3,8 @@ import pytest
 from tests.security.secured import secured_cluster
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def secured(tmp_path_factory):
-    """One secured node that all tests of a process share. Give users, topics and paths names of their own."""
+    """One secured node that the tests of a module share. Give users, topics and paths names of their own."""
     with secured_cluster(tmp_path_factory.mktemp("secured")) as cluster:
         yield cluster

@@ -16,6 +16,7 @@ from loggos.console.api.routes import ROUTES
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
 from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
+from tests.app.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 
 pytestmark = pytest.mark.process
@@ -72,7 +73,7 @@ def test_a_rotated_secret_overlaps_until_the_old_one_is_retired(secured):
 def test_secrets_are_only_in_the_profile(secured):
     user = secured.add_user("discreet")
     assert status_of(replace(user, user=user.secret, secret="discreet"), "users/list") == 401  # swapped by mistake
-    holders = [path for path in secured.data.rglob("*") if path.is_file() and user.secret.encode() in path.read_bytes()]
+    holders = [name for name, data in files_in(secured.data).items() if user.secret.encode() in data]
     assert holders == []
     assert stat.S_IMODE(Path(secured.admin_path).stat().st_mode) == 0o600
     assert secured.admin.secret not in repr(secured.admin)

@@ -11,6 +11,7 @@ from loggos.client.errors import ConnectError
 from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.security.profile import Profile, load_profile
 from loggos.security.secrets_directory import SecretsDirectory
+from tests.app.erasure.kit import files_in
 from tests.chaos.load import check, writers
 from tests.chaos.releases import levels, released, run
 from tests.chaos.services import add_data_services, consume, create_topic, file_system, produce, wait_brokers
@@ -99,5 +100,5 @@ def test_the_ca_is_rotated_on_three_nodes(tmp_path):
         assert "secret is wrong" in status_of(Profile((), both.consoles, thief.user, thief.secret, both.ca))
         assert stolen.ca_bundle() not in load_profile(cluster.admin_path).ca
         eventually("all nodes have one CA", lambda: [len(node["authorities"]) for node in status_of(both)] == [1, 1, 1])
-        files = [path for number in (1, 2, 3) for path in (cluster.data / f"node{number}").rglob("*") if path.is_file()]
-        assert not [path for path in files if b"PRIVATE KEY" in path.read_bytes()]
+        for number in (1, 2, 3):
+            assert not [name for name, data in files_in(cluster.data / f"node{number}").items() if b"PRIVATE KEY" in data]

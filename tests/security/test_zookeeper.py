@@ -16,6 +16,7 @@ from loggos.jobs.ledger.cluster import ROOT, ClusterBackend, LedgerAccessError
 from loggos.jobs.records import JobError
 from loggos.security.grants import Operation, ResourceType
 from loggos.security.kazoo_tls import kazoo_options
+from tests.app.erasure.kit import files_in
 
 pytestmark = pytest.mark.process
 
@@ -52,8 +53,8 @@ def test_kazoo_works_signed_in_and_its_secret_is_stored_nowhere(secured):
         assert b"kafka=" in client.get("/zookeeper/config/listeners")[0]
         with pytest.raises(NoAuthError):
             client.get_children("/")
-    files = [path for path in (secured.data / "node1").rglob("*") if path.is_file()]
-    assert files and not [path for path in files if user.secret.encode() in path.read_bytes()]
+    files = files_in(secured.data / "node1")
+    assert files and not [name for name, data in files.items() if user.secret.encode() in data]
 
 
 def test_kazoo_is_rejected_without_credentials_or_with_wrong_ones(secured):

@@ -8,15 +8,19 @@ from loggos.testing import Cluster
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
 pytestmark = [pytest.mark.process, pytest.mark.interop]
+DEADLINE_S = 120
 
 
 def send_and_read(servers: str) -> list[bytes]:
-    producer = confluent_kafka.Producer({"bootstrap.servers": servers, "log_level": 2})
+    producer = confluent_kafka.Producer({"bootstrap.servers": servers, "enable.idempotence": True, "log_level": 2})
     producer.produce("orders", b"first")
-    assert producer.flush(30) == 0
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": servers, "group.id": "g", "auto.offset.reset": "earliest"})
+    assert producer.flush(DEADLINE_S) == 0
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": servers, "group.id": "g", "enable.partition.eof": True})
     consumer.assign([confluent_kafka.TopicPartition("orders", 0, 0)])
-    found = [message.value() for message in consumer.consume(2, 1.0)]
+    found = []
+    while (error := (message := consumer.poll(DEADLINE_S)).error()) is None:
+        found.append(message.value())
+    assert error.code() == confluent_kafka.KafkaError._PARTITION_EOF, error
     consumer.close()
     return found
 

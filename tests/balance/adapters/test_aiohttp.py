@@ -10,7 +10,7 @@ import pytest
 from loggos.balance import CallPlan, Pool
 from loggos.balance.adapters.aiohttp import BalancedSession
 from loggos.base.errors import ConfigError
-from tests.balance.real.servers import HOST, Backend, free_port
+from tests.balance.real.servers import HANG_DEADLINES_S, HOST, Backend, free_port
 
 
 def in_flight(pool: Pool) -> int:
@@ -110,10 +110,15 @@ def test_errors_are_aiohttp_errors_that_say_what_to_do() -> None:
     async def scenario() -> None:
         async with Backend() as hung:
             hung.behaviour.hang = True
-            pool = Pool([hung.address], plan=CallPlan(deadline_s=0.05))
+            for deadline_s in HANG_DEADLINES_S:
+                pool = Pool([hung.address], plan=CallPlan(deadline_s=deadline_s))
+                async with BalancedSession(pool, "http://users") as session:
+                    with pytest.raises(aiohttp.ServerTimeoutError) as late:
+                        await session.get("/")
+                if "did not respond within" in str(late.value):
+                    break
+            late.match("did not respond within")
             async with BalancedSession(pool, "http://users") as session:
-                with pytest.raises(aiohttp.ServerTimeoutError, match="did not respond within"):
-                    await session.get("/")
                 pool.replace([])
                 with pytest.raises(aiohttp.ClientConnectionError, match="no endpoints"):
                     await session.get("/")

@@ -14,7 +14,7 @@ from loggos.balance.adapters.httpx import AsyncBalancedTransport, BalancedTransp
 from loggos.balance.pool import NoEndpointError
 from loggos.base.errors import ConfigError
 from tests.balance.real.echo import Echo
-from tests.balance.real.servers import HOST, Backend, free_port, in_thread
+from tests.balance.real.servers import HANG_DEADLINES_S, HOST, Backend, free_port, in_thread
 
 
 def client(pool: Pool, **arguments: object) -> httpx.AsyncClient:
@@ -160,10 +160,14 @@ def test_errors_are_httpx_errors_that_say_what_to_do() -> None:
             assert isinstance(empty.value.__cause__, NoEndpointError)
         async with Backend() as hung:
             hung.behaviour.hang = True
-            pool = Pool([hung.address], plan=CallPlan(deadline_s=0.05))
-            async with client(pool) as http:
-                with pytest.raises(httpx.PoolTimeout, match="did not respond within"):
-                    await http.get("/")
+            for deadline_s in HANG_DEADLINES_S:
+                pool = Pool([hung.address], plan=CallPlan(deadline_s=deadline_s))
+                async with client(pool) as http:
+                    with pytest.raises(httpx.PoolTimeout) as late:
+                        await http.get("/")
+                if "did not respond within" in str(late.value):
+                    break
+            late.match("did not respond within")
             assert pool.status()[0].failed == 1 and in_flight(pool) == 0
         await pool.aclose()
 

@@ -139,9 +139,9 @@ def test_threads_wait_for_a_plain_function() -> None:
 
 
 def test_a_pool_without_work_of_its_own_starts_nothing() -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with Pool(["a:1"]) as pool, pool.lease():
-        assert threading.active_count() == before
+        assert set(threading.enumerate()) <= before
 
 
 def test_a_pool_outlives_its_event_loop() -> None:

@@ -371,10 +371,9 @@ def test_threads_retry_and_raise_alike() -> None:
 def test_threads_start_no_try_after_the_deadline() -> None:
     books = Books()
     pool = Pool(["a:1", "b:1"], books)
-    ends_s = time.monotonic() + 0.6
 
     def late(endpoint: Endpoint) -> str:
-        time.sleep(max(ends_s - time.monotonic(), 0))
+        time.sleep(0.6)
         raise ConnectionResetError("late")
 
     with pytest.raises(ConnectionResetError):

@@ -17,6 +17,13 @@ def content(number):
     return random.Random(number).randbytes(1000) * (3_000 if number % 8 == 0 else number % 8)
 
 
+def holds(path, wanted):
+    try:
+        return path.read_bytes() == wanted
+    except FileNotFoundError:  # a corrupt replica is deleted before it is copied again
+        return False
+
+
 def test_what_was_acknowledged_outlives_kills_of_each_node_of_all_and_rot(tmp_path):
     with Stores.running(tmp_path) as cluster:
         eventually("all nodes store", cluster.is_recovered)
@@ -53,7 +60,7 @@ def test_what_was_acknowledged_outlives_kills_of_each_node_of_all_and_rot(tmp_pa
         rotten.write_bytes(good[:70_000] + b"rot" + good[70_003:])
         lost.unlink()
         assert cluster.ask(1, "PUT", "/", "SCRUB")[0] == 200
-        eventually("both are copied again", lambda: lost.exists() and rotten.read_bytes() == good)
+        eventually("both are copied again", lambda: lost.exists() and holds(rotten, good))
         for number in done:
             assert cluster.ask(1 + (number + 1) % 3, "GET", f"/f{number}", "OPEN") == (200, content(number))
 

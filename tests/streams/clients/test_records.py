@@ -12,10 +12,11 @@ pytestmark = [pytest.mark.process, pytest.mark.interop]
 NOON_MS = 1_700_000_000_000
 YEAR_2100_MS = 4_102_444_800_000
 TOO_LARGE, BAD_TIME = 10, 32
+KEPT = {"retention_ms": "-1"}  # by default, the next retention check would delete records from NOON_MS
 
 
 def test_keys_headers_times_tombstones_and_nothing_at_all_come_back_as_they_were(bench: Bench) -> None:
-    bench.make()
+    bench.make(**KEPT)
     headers = (("trace", b"1"), ("trace", b"2"), ("ключ", "значение".encode()), ("empty", b""))
     records = [
         Record(b"plain", b"k", (), NOON_MS, 0),
@@ -30,7 +31,7 @@ def test_keys_headers_times_tombstones_and_nothing_at_all_come_back_as_they_were
 
 @pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
 def test_compressed_records(bench: Bench, codec: str) -> None:
-    bench.make()
+    bench.make(**KEPT)
     records = [Record(b"%d " % number * 200, b"%d" % number, (("n", b"1"),), NOON_MS + number, 0) for number in range(300)]
     written = bench.producer({"compression.type": codec, "linger.ms": 50}).write(bench.topic, records)
     assert bench.reader().read(300) == written
@@ -38,7 +39,7 @@ def test_compressed_records(bench: Bench, codec: str) -> None:
 
 
 def test_a_record_may_be_as_large_as_its_topic_allows(bench: Bench) -> None:
-    bench.make(max_message_bytes="500000")
+    bench.make(max_message_bytes="500000", **KEPT)
     producer = bench.producer({"linger.ms": 0})
     written = producer.write(bench.topic, [Record(b"\xaa" * 499_000, time_ms=NOON_MS, partition=0)])
     with pytest.raises(Refused) as refused:
@@ -48,7 +49,7 @@ def test_a_record_may_be_as_large_as_its_topic_allows(bench: Bench) -> None:
 
 
 def test_a_key_has_its_partition_among_many(bench: Bench) -> None:
-    bench.make(40)
+    bench.make(40, **KEPT)
     producer = bench.producer()
     first = producer.write(bench.topic, [Record(b"1", b"%d" % key, time_ms=NOON_MS) for key in range(200)])
     second = producer.write(bench.topic, [Record(b"2", b"%d" % key, time_ms=NOON_MS) for key in range(200)])
@@ -71,7 +72,7 @@ def test_an_empty_topic_has_its_ends_and_no_records(bench: Bench) -> None:
 
 
 def test_offsets_are_found_by_time(bench: Bench) -> None:
-    bench.make()
+    bench.make(**KEPT)
     times = [NOON_MS + 1_000 * number for number in (0, 1, 3, 2, 5)]
     bench.producer().write(bench.topic, [Record(b"x", time_ms=each, partition=0) for each in times])
     reader = bench.reader()

@@ -76,6 +76,7 @@ class ConfluentProducer(Producer):
 
     def close(self) -> None:
         self._producer.flush(DEADLINE_S)
+        del self._producer  # in a reference cycle it would go on connecting to these ports, which later clusters reuse
 
 
 class ConfluentConsumer(Consumer):
@@ -168,7 +169,8 @@ class ConfluentAdmin(Admin):
         told = self._all(self._admin.list_consumer_group_offsets([library.ConsumerGroupTopicPartitions(group)]))[0]
         return {(each.topic, each.partition): each.offset for each in told.topic_partitions}
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        del self._admin  # as in `ConfluentProducer.close`
 
 
 class Confluent(Client):
