@@ -28,7 +28,7 @@ def wait_until(condition: Callable[[], bool], seconds: float = 300.0) -> None:
 def end_session(cluster: Cluster, hosts: str) -> None:
     """End a session behind its client's back, as an expiry would: attach to it and close it, in one breath.
 
-    Again if the client comes back in between: then the server answers the attaching alone; and if it is restarting or has no leader.
+    Again if the client comes back in between: then the server answers the attaching alone; and if it is down or leaderless.
     """
     while (identity := cluster.kazoo.client_id) is None:  # it may just have noticed that its server was killed
         time.sleep(0.02)
