@@ -7,6 +7,7 @@ people on a terminal and is plain text elsewhere; `--json` is for programs.
 from __future__ import annotations
 
 import errno
+import gc
 import io
 import os
 import sys
@@ -20,7 +21,7 @@ from loggos import __version__
 from loggos.base.errors import LoggosError
 from loggos.cli.exit_codes import ExitCode, Situation, situation_of, warn
 from loggos.cli.framework import SHORT_HELP, CommandGroup, narrowed, use_terminal_style
-from loggos.cli.process_setup import Command
+from loggos.cli.process_setup import SERVER_COMMANDS, Command
 
 _CLUSTER, _DATA, _PLANNING = "Run a cluster", "Use a cluster", "Plan capacity"
 _SECURITY = "Control access"
@@ -119,7 +120,10 @@ def _words() -> list[str]:
 
 
 def _run(tools: Sequence[Command]) -> None:
-    app = build_app(tools, _words())
+    words = _words()
+    app = build_app(tools, words)
+    if words and words[0] not in SERVER_COMMANDS:  # a server frees the garbage of its imports first
+        gc.freeze()  # spares the exit a garbage collection over all imported objects
     use_terminal_style(app)
     try:
         app(prog_name="loggos")

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from loggos.host.signals import exit_on_stop_signals
 
 SERVER_COMMANDS = ("node", "up", "init", "join")  # these run until a signal stops them
-SHORT_LIVED_COMMANDS = ("job", "fs", "hadoop")  # imports dominate their run time, and garbage collection is a tenth of that
+MEASURING_COMMANDS = ("bench", "tour")  # these report latencies, which rarer and longer garbage collections would distort
 
 
 class Command(NamedTuple):
@@ -33,5 +33,5 @@ def prepare_process() -> None:
     name = sys.argv[1] if len(sys.argv) > 1 else ""
     exit_on_stop_signals(is_graceful=name in SERVER_COMMANDS)
     sys.excepthook = _print_unless_interrupted
-    if name in SHORT_LIVED_COMMANDS:
-        gc.set_threshold(100_000)
+    if name not in MEASURING_COMMANDS:
+        gc.set_threshold(100_000)  # with the default, collections take a tenth of the imports' time; a node sets its own later
