@@ -107,13 +107,23 @@ def writers(hosts: str, count: int = 3) -> Iterator[list[Writer]]:
             writer.stop()
 
 
+def values_in(reader: KazooClient, folder: str) -> dict[int, bytes]:
+    """The values of a writer's znodes, by their numbers. The requests are pipelined, a few hundred at a time."""
+    names = reader.get_children(folder)
+    found = {}
+    for start in range(0, len(names), 200):
+        asked = {int(name): reader.get_async(f"{folder}/{name}") for name in names[start : start + 200]}
+        found |= {number: reply.get()[0] for number, reply in asked.items()}
+    return found
+
+
 def check(hosts: str, load: Sequence[Writer]) -> None:
     """No acknowledged write is lost, none is there that nobody made, and the counter is exact."""
     reader = client(hosts)
     try:
         reader.sync("/")
         for writer in load:
-            found = {int(name): reader.get(f"{writer.folder}/{name}")[0] for name in reader.get_children(writer.folder)}
+            found = values_in(reader, writer.folder)
             lost = [number for number in writer.acknowledged if found.get(number) != b"%d" % number]
             assert not lost, f"{writer.name}: acknowledged and lost: {lost[:10]}"
             strange = found.keys() - {*writer.acknowledged, *writer.unknown}

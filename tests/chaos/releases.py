@@ -6,6 +6,7 @@ import io
 import shutil
 import subprocess
 import tarfile
+from importlib.util import cache_from_source
 from pathlib import Path
 
 import loggos
@@ -16,19 +17,23 @@ from tests.interop.cluster import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 NEXT = NEWEST_LEVEL + 1
+_extracted: dict[str, Path] = {}  # by commit
 
 
 def released(folder: Path, commit: str) -> Path:
-    """The source tree of a release, from this repository's history."""
+    """The source tree of a release, from this repository's history. It is extracted once, so that it is compiled once."""
+    if commit in _extracted and _extracted[commit].exists():
+        return _extracted[commit]
     command = ["git", "-C", str(ROOT), "archive", commit, "src/loggos"]
     with tarfile.open(fileobj=io.BytesIO(subprocess.run(command, capture_output=True, check=True).stdout)) as archive:
         archive.extractall(folder, filter="data")
+    _extracted[commit] = folder / "src"
     return folder / "src"
 
 
 def following(folder: Path, oldest: int) -> Path:
     """A source tree like today's that knows the feature levels from `oldest` to NEXT."""
-    shutil.copytree(Path(loggos.__file__).parent, folder / "loggos", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(Path(loggos.__file__).parent, folder / "loggos", ignore=shutil.ignore_patterns("*-pytest-*.pyc", "*.pyc.*"))
     path = folder / "loggos" / "node" / "feature_levels.py"
     text = path.read_text()
     for name, old, new in (("NEWEST_LEVEL", NEWEST_LEVEL, NEXT), ("OLDEST_LEVEL", OLDEST_LEVEL, oldest)):
@@ -36,6 +41,7 @@ def following(folder: Path, oldest: int) -> Path:
         assert text.count(line) == 1
         text = text.replace(line, f"{name}: Final = {new}\n")
     path.write_text(text)
+    Path(cache_from_source(str(path))).unlink(missing_ok=True)  # the bytecode of all other files stays valid
     return folder
 
 

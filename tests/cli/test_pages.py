@@ -10,6 +10,7 @@ import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,12 @@ def test_the_first_screen_says_how_to_begin_and_leads_to_production() -> None:
         assert f"`{other_way}" in OPERATIONS
 
 
+@cache
+def help_of(*command: str) -> str:
+    done = subprocess.run([*LOGGOS, *command, "--help"], env=child_environment(), capture_output=True, text=True, check=True)
+    return done.stdout
+
+
 @pytest.mark.parametrize("page", [README, OPERATIONS, BENCHMARKS], ids=["README.md", "operations.md", "bench/README.md"])
 def test_every_command_that_is_named_exists(page: str) -> None:
     """With the options that it is given."""
@@ -68,9 +75,9 @@ def test_every_command_that_is_named_exists(page: str) -> None:
             continue
         assert words[0] in known | groups, words
         command = words[: 2 if words[0] in groups else 1]
-        told = subprocess.run([*LOGGOS, *command, "--help"], env=child_environment(), capture_output=True, text=True, check=True)
+        told = help_of(*command)
         for option in (word for word in words if word.startswith("--")):
-            assert option in told.stdout, words
+            assert option in told, words
 
 
 def test_what_is_said_of_extras_can_be_pasted() -> None:

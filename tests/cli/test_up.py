@@ -197,7 +197,7 @@ def test_a_node_that_dies_is_started_again_until_it_cannot_be(tmp_path: Path) ->
 
 
 def command(*words: str) -> list[str]:
-    return [sys.executable, "-m", "loggos.cli.main", "up", *words]
+    return [sys.executable, "-m", "loggos", "up", *words]
 
 
 @contextmanager

@@ -145,7 +145,7 @@ class _LoggosUp:
                 [
                     sys.executable,
                     "-m",
-                    "loggos.cli.main",
+                    "loggos",
                     "up",
                     "--json",
                     "--restart",

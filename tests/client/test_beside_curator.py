@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from loggos.client import Cluster, LockTimeout
+from tests.client.providers import Servers
 from tests.interop import maven
 from tests.skip_ledger import has_java_compiler
 
@@ -48,14 +49,15 @@ class Curator:
         return self._process.stdout.readline().strip()
 
 
-@pytest.fixture
-def curator(hosts: str) -> Iterator[Curator]:
+@pytest.fixture(scope="module")
+def curator(zookeeper_servers: Servers) -> Iterator[Curator]:
+    """One process for all tests, each of which has a path of its own."""
     if not has_java_compiler():
         pytest.skip("no java compiler, so no program on curator's API")
     libraries = maven.class_path(CURATOR)
     if libraries is None:
         pytest.skip("curator could not be fetched")
-    running = Curator(libraries, hosts)
+    running = Curator(libraries, zookeeper_servers.hosts)
     yield running
     running.end()
 

@@ -142,10 +142,11 @@ class Node(Server):
     def start(self) -> None:
         assert not self.runs, f"node {self.number} runs already"
         other = {"PYTHONPATH": str(self.source)} if self.source is not None else {}
+        module = "loggos" if self.source is None else "loggos.cli.main"  # which every release has, but which starts more slowly
         limit = ["sh", "-c", f'ulimit {self.ulimit} && exec "$@"', "sh"] if self.ulimit else []
         with self.output.open("ab") as output:
             self.process = subprocess.Popen(
-                [*limit, sys.executable, "-m", "loggos.cli.main", "node", "--config", str(self.config)],
+                [*limit, sys.executable, "-m", module, "node", "--config", str(self.config)],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

@@ -70,7 +70,7 @@ def with_trash(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     home, port = tmp_path_factory.mktemp("node"), reserved_base(1)
     (home / "node.toml").write_text(f"[files]\nport = {port + 2}\ntrash_minutes = 1440\n")
     words = f"node --config node.toml --id 1 --data data --base-port {port} --voter 1=127.0.0.1:{port + 4}".split()
-    with subprocess.Popen([sys.executable, "-m", "loggos.cli.main", *words], cwd=home, env=child_environment()) as node:
+    with subprocess.Popen([sys.executable, "-m", "loggos", *words], cwd=home, env=child_environment()) as node:
         try:
             while node.poll() is None:
                 with suppress(ConnectError):
