@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import tiers
+from tests.file_order import FileOrder
 from tests.skip_ledger import Row, Skip, parse, unexpected
 
 LEDGER = Path(__file__).with_name("skips.txt")
@@ -78,3 +79,6 @@ def reason_of(report: pytest.TestReport | pytest.CollectReport) -> str:
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(SkipLedger(parse(LEDGER.read_text(encoding="utf-8"))), "skip-ledger")
     config.pluginmanager.register(tiers.Tiers(tiers.parse(tiers.TABLE.read_text(encoding="utf-8"))), "tiers")
+    config.option.loadscopereorder = False  # or pytest-xdist would order the files again
+    if hasattr(config, "workerinput"):  # a process of a parallel run
+        config.pluginmanager.register(FileOrder(), "file-order")
