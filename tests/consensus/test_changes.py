@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 
 from loggos.base.errors import PeerError
@@ -21,6 +23,11 @@ def ids(*nodes: int) -> list[NodeId]:
 
 def membership(slot: int, *voters: int) -> Membership:
     return Membership({node: Voter(FIRST_LIFE, Slot(1)) for node in ids(*voters)}, {}, Slot(slot), b"details")
+
+
+def partition(world: World, one: Sequence[int], two: Sequence[int]) -> None:
+    """Cut the links between the two groups, and restore all others."""
+    world.cut = {link: True for a in one for b in two for link in ((a, b), (b, a))}
 
 
 def test_a_leader_changes_one_voter_at_a_time_and_holds_back_writes_and_reads() -> None:
@@ -48,6 +55,66 @@ def test_a_voter_without_its_data_does_not_count_for_a_removal() -> None:
     world.run(200)
     assert leader.engine.is_caught_up(wiped) and not leader.engine.change_members([leader.node, wiped], ())
     assert leader.engine.change_members([leader.node, other], ())
+
+
+def test_replies_from_before_a_broken_connection_do_not_count_for_a_change() -> None:
+    """The node may have come back without its data, or another machine may have its id."""
+    world = World(learners=(4,))
+    leader = world.elect()
+    world.run(100)
+    wiped, other = [node for node in ids(1, 2, 3) if node != leader.node]
+    for node in (wiped, 4):
+        world.crash(node)
+        world.wipe(node, 9)
+    assert not leader.engine.change_members([leader.node, wiped], ())
+    assert not leader.engine.change_members(ids(1, 2, 3, 4), ())
+    world.run(200)
+    assert leader.engine.change_members(ids(1, 2, 3, 4), ())
+    leader.pump()
+    world.run(200)
+    assert world.nodes[other].engine.membership.voters[NodeId(4)].incarnation == 9
+
+
+def test_two_leaders_that_each_add_another_voter_never_both_take_effect() -> None:
+    """Ongaro's example on raft-dev (2015). Among four voters, the majorities of two different additions need not intersect."""
+    world = World(voters=(1, 2, 3, 4), learners=(5, 6))
+    first = world.elect()
+    world.run(100)
+    others = [node for node in ids(1, 2, 3, 4) if node != first.node]
+    partition(world, [first.node, 5], [*others, 6])
+    assert first.engine.change_members(ids(1, 2, 3, 4, 5), ids(6))
+    first.pump()
+    world.run(2_000)
+    second = world.elect()
+    witness, *uninformed = [node for node in others if node != second.node]
+    partition(world, [second.node, witness, 6], [first.node, *uninformed, 5])
+    assert second.engine.change_members(ids(1, 2, 3, 4, 6), ids(5))
+    second.pump()
+    world.run(2_000)
+    assert world.leader() is None, "each side has three of its five next voters, but only two of the four present ones"
+    partition(world, ids(1, 2, 3, 4, 5, 6), [])
+    assert world.propose(world.elect(), b"after")
+    world.run(200)
+    world.check_converged()
+    assert all(NodeId(5) not in node.engine.membership.voters for node in world.nodes.values())
+
+
+def test_a_voter_that_has_not_learned_of_its_promotion_still_helps_to_elect_a_leader() -> None:
+    """With changes that take effect when they are applied, as in etcd, such a node refuses its vote until it learns the entry."""
+    world = World(learners=(4,))
+    leader = world.elect()
+    world.run(100)
+    world.isolate(4)
+    assert leader.engine.change_members(ids(1, 2, 3, 4), ())
+    leader.pump()
+    world.run(200)
+    world.crash(leader.node)
+    assert world.nodes[NodeId(4)].engine.role is Role.LEARNER
+    assert all(node.engine.quorum == 3 for node in world.nodes.values() if node.node != 4)
+    world.isolate(4, cut=False)
+    assert world.propose(world.elect(), b"after")
+    world.run(200)
+    assert world.nodes[NodeId(4)].state == [b"after"]
 
 
 def test_a_candidate_counts_its_promises_again_when_a_removal_shrinks_the_quorum() -> None:

@@ -35,6 +35,11 @@ class PeerProgress:
         self.response_ms = 0  # a decaying maximum of recent response times; a reply may precede the follower's write
         self.vote_timed: tuple[Slot, int] | None = None  # the same as `timed`, for measuring the time until its vote
 
+    @property
+    def has_replied(self) -> bool:
+        """Whether the follower has reported its progress since its connection last broke, after which it may have lost data."""
+        return self.furthest != NO_SLOT
+
     def record_sent(self, upto: Slot, now_ms: int) -> None:
         """Record that the entries up to slot `upto` were first sent to the follower, and start timing its response."""
         self.waiting_since_ms = now_ms

@@ -92,7 +92,7 @@ class Reconfiguration(Leader):
         if lead is None or node == self.node:
             return lead is not None
         peer = lead.peers.get(node)
-        if peer is None or not peer.incarnation or not self.is_recently_active(peer):
+        if peer is None or not peer.has_replied or not self.is_recently_active(peer):
             return False
         return peer.chosen >= max(self.membership.version, self.log.chosen - self.bounds.window_slots // 2)
 

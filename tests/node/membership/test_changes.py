@@ -207,6 +207,30 @@ def test_a_replaced_machine_takes_the_vote_and_the_wiped_original_never_does() -
     simulate(scenario)
 
 
+def test_replacing_a_voter_that_the_others_need_is_refused_even_just_after_it_has_stopped() -> None:
+    """The entry would wait for that voter to return. Its vote would then evict it, and no majority could admit the successor."""
+
+    async def scenario(site: Site) -> None:
+        machines = await site.cluster(3)
+        leader = site.leader()
+        dead, restarted = [machine for machine in machines if machine is not leader]
+        dead.host.crash()
+        await asyncio.sleep(1)
+        node = restarted.replica.node
+        replacing = asyncio.ensure_future(leader.call(lambda: leader.manager.replace(node, site.machine().address)))
+        await asyncio.sleep(0.25)  # it is refused because the node runs, and is repeated
+        restarted.host.crash()
+        await asyncio.sleep(1)
+        restarted.start()
+        await asyncio.wait([replacing])
+        await asyncio.sleep(2)
+        assert [info.address for info in leader.members.nodes if info.node == node] == [restarted.address]
+        assert isinstance(replacing.exception(), CommandRejectedError)
+        await leader.write("with the restarted voter")
+
+    simulate(scenario)
+
+
 def test_a_lagging_node_learns_the_log_from_nodes_that_it_has_never_heard_of() -> None:
     async def scenario(site: Site) -> None:
         first = await site.init()

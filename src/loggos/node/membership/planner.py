@@ -106,6 +106,7 @@ class Planner:
             raise _address_in_use(holder or info)
         if self._view.is_connected(NodeId(info.node)):
             raise TemporaryRefusalError(f"node {info.node} is running at {info.address}: check the id, or stop that node first")
+        self._check_majority(info.node, self._present.voters)  # only they can admit the successor
         return self._with(replace(info, joined=self._slot, address=change.address))
 
     def _remove(self, change: Remove) -> MembershipDetails:
@@ -115,13 +116,17 @@ class Planner:
         planned = MembershipDetails(self._others(info.node), 0 if info.is_voter else self._present.unpaired)
         if not planned.voters:
             raise CommandRejectedError(f"node {info.node} is the only voter: let two more nodes join before you remove it")
-        if not self._view.can_rely_on(planned.voters):
-            unready = [node for node in planned.voters if not self._view.can_rely_on([node])]
+        self._check_majority(info.node, planned.voters)
+        return planned
+
+    def _check_majority(self, leaving: int, voters: list[NodeId]) -> None:
+        """Raise TemporaryRefusalError unless a majority of `voters` can serve without the member `leaving` (safety rule 40)."""
+        if not self._view.can_rely_on(voters):
+            unready = [node for node in voters if not self._view.can_rely_on([node])]
             raise TemporaryRefusalError(
-                f"without node {info.node} the voters {_listed(planned.voters)} would have no working majority; away, behind or "
+                f"without node {leaving} the voters {_listed(voters)} would have no working majority; away, behind or "
                 f"without data: {_listed(unready)}. Start, replace or remove those first"
             )
-        return planned
 
     # --- the leader's own changes -----------------------------------------------------------------------------------------------
 
