@@ -164,3 +164,13 @@ def test_recursive_watch_and_its_removal() -> None:
     assert broken(run) == set()
     run.event(2, "changed", "/a/c", 5)
     assert broken(run) == {"watch-unasked"}
+
+
+def test_a_ping_reply_promises_the_events_up_to_its_zxid() -> None:
+    run = watching()
+    run.do(2, "get", "/a", watch=True)
+    run.do(1, "set", "/a", data=b"1")
+    assert check_watches(run.history(ping_zxids={(2, 0): 1})) == []
+    assert rules(check_watches(run.history(ping_zxids={(2, 0): 2}))) == {"watch-missed"}
+    run.event(2, "changed", "/a", 2)
+    assert check_watches(run.history(ping_zxids={(2, 0): 2})) == []

@@ -143,6 +143,7 @@ class History:
     events: Sequence[WatchEvent] = ()
     session_timeouts: dict[int, Time] = field(default_factory=dict)
     kept: Sequence[tuple[int, Time, Time]] = ()  # (session, since, until): kept alive by answered pings, without faults
+    ping_zxids: dict[tuple[int, int], int] = field(default_factory=dict)  # by (session, connection): of its last ping reply
 
 
 class Violation(NamedTuple):

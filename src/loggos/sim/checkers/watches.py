@@ -7,7 +7,8 @@ The rules are:
 - watch-wrong: a one-shot watch fires for the first matching change after its registration, and a persistent watch for every
   change, in order.
 - watch-late: no reply has a zxid at or beyond a change whose event has not been received.
-- watch-missed: a connection that lasts until the end of the history has received all its events.
+- watch-missed: a connection that lasts until the end of the history has received all its events. Any other has received those
+  up to the zxid of its last ping reply.
 
 A `get` or `exists` watch matches created, changed and deleted. A `children` watch matches children and deleted. A persistent
 watch matches all four on its znode, and a recursive watch matches created, changed and deleted on its whole subtree. A connection
@@ -196,10 +197,11 @@ class ConnectionWatches:
             if watch.next() == change:
                 watch.delivered += 1
 
-    def check_not_missed(self) -> None:
-        """Record a violation for each watch whose znode changed but whose event never arrived."""
+    def check_not_missed(self, upto: int | None = None) -> None:
+        """Record a violation for each watch whose znode changed, up to the zxid `upto` if given, but whose event never came."""
         for change in self.due_changes():
-            self.report("watch-missed", f"never received {_describe(change)}")
+            if upto is None or change.zxid <= upto:
+                self.report("watch-missed", f"never received {_describe(change)}")
 
 
 def check_watches(
@@ -208,7 +210,8 @@ def check_watches(
     """Check the clients' watch events against the log, and return the violations of ZooKeeper's watch guarantees.
 
     `alive` lists the (session, connection) pairs that were open, with nothing in flight, when the history ended. Only these must
-    have received all their events. `existing` lists the znodes that existed before the history began.
+    have received all their events; the others, those up to their last ping reply. `existing` lists the znodes that existed before
+    the history began.
     """
     violations: list[Violation] = []
     changes = ChangeIndex(history.log, existing)
@@ -227,6 +230,8 @@ def check_watches(
                 connection.replied(item)
         if name in alive:
             connection.check_not_missed()
+        elif name in history.ping_zxids:
+            connection.check_not_missed(history.ping_zxids[name])
     return violations
 
 

@@ -41,6 +41,7 @@ class ClientHistory:
         self.events: list[WatchEvent] = []
         self.kept: list[tuple[int, float, float]] = []  # (session, since, until): kept alive by pings, without faults
         self.session_timeouts: dict[int, float] = {}
+        self.ping_zxids: dict[tuple[int, int], int] = {}  # by (session, connection): the zxid of its last ping reply
         self.order = 0
 
     def next_order(self) -> int:
@@ -295,6 +296,7 @@ class SimClient:
         self._seen_zxid = max(self._seen_zxid, zxid)
         if xid == codec.XID_PING:
             self.last_pong_at = self._now()
+            self._history.ping_zxids[self.session, self._connections] = zxid
             return
         each = self._pending.popleft()
         assert each.operation.sequence == xid, (each.operation, xid)

@@ -172,8 +172,8 @@ class ClusterNemesis(Nemesis):
         self._muzzle: Args | None = None  # a `muzzle` fault that waits for a leader to reply before its followers apply
         self._usurpation: Args | None = None  # a `usurp` fault that waits for the next leader
         self._is_slow_disk_phase = False  # disks are slow, and a SlowDiskCheck is pending
-        # By host with silent damage: its number of journal batches when the fault ended, or None while the fault lasts.
-        self._silent: dict[str, int | None] = {}
+        # By host with silent damage: its node and that node's number of journal batches when the fault ended, or None until then.
+        self._silent: dict[str, tuple[Node | None, int] | None] = {}
 
     def perform(self, step: FaultStep) -> None:
         names = [step.args["host"]] if "host" in step.args else list(step.args.get("hosts", ()))
@@ -454,12 +454,16 @@ class ClusterNemesis(Nemesis):
     def _has_fresh_damage(self, name: str) -> bool:
         """Return whether the host's disk lost or misdirected a write so recently that the host must not be crashed.
 
-        After a crash, the node would mistake the damage for a torn last write, and drop acknowledged data.
+        After a crash, the node would mistake the damage for a torn last write, and drop acknowledged data. A node that has
+        restarted since the fault has already read the damage, so another crash changes nothing.
         """
         if name not in self._silent:
             return False
-        ended_at = self._silent[name]
-        if ended_at is None or self._batches(name) < ended_at + BATCHES_AFTER:
+        ended = self._silent[name]
+        if ended is None:
+            return True
+        node, batches = ended
+        if node is self._cluster.nodes.get(name) and self._batches(name) < batches + BATCHES_AFTER:
             return True
         del self._silent[name]
         return False
@@ -484,7 +488,7 @@ class ClusterNemesis(Nemesis):
         self._later(args["for_s"], lambda: self._end_silent(name))
 
     def _end_silent(self, name: str) -> None:
-        self._silent[name] = self._batches(name)
+        self._silent[name] = self._cluster.nodes.get(name), self._batches(name)
 
     def rot(self, host: SimHost, sectors: int) -> str:
         """Corrupt `sectors` sectors of a random file on the host, and return "path:offset", or "" if no file is suitable.

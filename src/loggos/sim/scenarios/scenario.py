@@ -275,6 +275,7 @@ class ScenarioRun:
             log=self.recorder.log,
             events=self.history.events,
             kept=self.history.kept,
+            ping_zxids=self.history.ping_zxids,
             session_timeouts=self._true_timeouts(),
         )
         found = [*self.cluster.violations, *self.recorder.differences, *self.violations]
