@@ -9,6 +9,9 @@ only the pre-vote keeps its ballots unique.
 Checked in every state, besides agreement: whoever takes a slot for chosen finds it on the disks of a majority of that slot's true
 voters, and whoever proposes a slot has the promises of such a majority. The true voters follow from the chosen entries below the
 slot, or for a proposal from the proposer's own entries there. They are computed here, independently of the engine.
+
+Two reductions are added. A state is skipped if an earlier one differs only by more messages in flight, because those may be lost.
+And a node's reaction to a message is computed once, unless it involves a check, which depends on the other nodes.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from loggos.consensus.codec import decode_change, decode_rejoin, encode_rejoin, 
 from loggos.consensus.engine import Paxos
 from loggos.consensus.types import Accept, Entry, EntryKind, HardState, Learn, Membership, Rejoin, RestoredState, Voter
 from loggos.sim.scenarios.vote_counting import VoterIncarnation
-from tests.consensus.explore.explorer import LIFE, Explorer, Found, Instance, Member_, State, holds
+from tests.consensus.explore.explorer import LIFE, Explorer, Found, Instance, Member_, Packet, State, holds, member_key
 
 SECOND_LIFE = Incarnation(7)
 
@@ -64,6 +67,11 @@ class ChangeExplorer(Explorer):
                 super().propose_entry(lead, entry)
 
         super().__init__(replace(instance, engine=Unguarded))
+        self.networks: dict[Any, list[frozenset[tuple[int, int]]]] = {}  # by the rest of a state: its sets of messages in flight
+        self.reactions: dict[tuple[int, int, bool], tuple[Member_, list[Packet]]] = {}
+        self.last_chosen = 0  # the highest slot that is chosen in any state
+        self.checks = 0  # how many counts of votes and promises have been checked
+        self.checked_members: set[int] = set()  # the keys of the nodes whose voters are right
         voters = {NodeId(node): Voter(LIFE, Slot(1)) for node in instance.first_voters}
         self.first_membership = Membership(voters, {NodeId(n): Incarnation(0) for n in instance.voters if n not in voters})
 
@@ -84,7 +92,29 @@ class ChangeExplorer(Explorer):
 
     def member_key(self, member: Member_) -> Any:
         engine = member.engine
-        return super().member_key(member), engine.incarnation, engine.lead is not None and engine.lead.is_open
+        is_open = engine.lead is not None and engine.lead.is_open
+        key = member_key(member, self.instance.news, announces=self.instance.news)
+        return key, engine.node, engine.incarnation, is_open, tuple(engine.membership.voters.items())
+
+    def is_new(self, state: State, key: Any) -> bool:
+        network = frozenset(state.network)
+        known = self.networks.setdefault(self.key(state._replace(network=())), [])
+        if key in self.visited or any(network <= other for other in known):
+            return False
+        known.append(network)
+        return True
+
+    def receive(self, old: Member_, packet_id: int, eager: bool) -> Member_:
+        event = (old.key, packet_id, eager)
+        if event in self.reactions:
+            member, sent = self.reactions[event]
+            self.sent = list(sent)
+            return member
+        checks = self.checks
+        member = super().receive(old, packet_id, eager)
+        if self.checks == checks:
+            self.reactions[event] = member, list(self.sent)
+        return member
 
     # --- actions -------------------------------------------------------------------------------------------------------------
 
@@ -174,6 +204,7 @@ class ChangeExplorer(Explorer):
 
     def check_counted(self, engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
         assert self.before is not None
+        self.checks += 1
         true = self.true_voters(engine, slot)
         holders = sum(holds(disk, slot, ballot) for disk in self.disks_of(true, engine))
         if 2 * holders <= len(true) and not any(taken[0] == slot for taken in self.before.taken):
@@ -181,6 +212,7 @@ class ChangeExplorer(Explorer):
 
     def check_proposal(self, engine: Paxos, entry: Entry) -> None:
         """A Rejoin replaces one voter of an unchanged set, so entries may follow it on the promises that the term began with."""
+        self.checks += 1
         true = self.true_voters(engine, entry.slot)
         lives = [self.disks_of(dict.fromkeys(true, incarnation), engine) for incarnation in (LIFE, SECOND_LIFE)]
         promises = sum(self.promised_on(disk) >= entry.ballot for disks in lives for disk in disks)
@@ -193,7 +225,11 @@ class ChangeExplorer(Explorer):
 
     def check(self, state: State, key: Any) -> None:
         super().check(state, key)
+        self.last_chosen = max(self.last_chosen, len(state.taken))
         for member in state.members:
+            if member.key in self.checked_members:
+                continue
+            self.checked_members.add(member.key)
             engine = member.engine
             voters = {node: voter.incarnation for node, voter in engine.membership.voters.items()}
             if voters != self.true_voters(engine, Slot(engine.delivered + 1)):

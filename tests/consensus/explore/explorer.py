@@ -138,16 +138,16 @@ def campaign_key(campaign: Campaign | None) -> Any:
     return campaign.ballot, campaign.preparing, campaign.first, promises, tuple(sorted(campaign.best.values()))
 
 
-def lead_key(lead: Leadership | None) -> Any:
+def lead_key(lead: Leadership | None, announces: bool) -> Any:
     if lead is None:
         return None
     votes = tuple(sorted(lead.votes.items()))
-    told = tuple((node, peer.voted, peer.leader_vote_sent) for node, peer in lead.peers.items())
+    told = tuple((node, peer.voted, peer.leader_vote_sent) for node, peer in lead.peers.items() if announces)
     return lead.ballot, lead.next, lead.highest_accepted, lead.opening_slot, votes, lead.voted, told, campaign_key(lead.campaign)
 
 
-def member_key(member: Member_, catching_up: bool) -> Any:
-    """Everything of a node that can matter later."""
+def member_key(member: Member_, catching_up: bool, announces: bool = True) -> Any:
+    """Everything of a node that can matter later. Without `announces`, that excludes what only decides who gets commit news."""
     engine, log = member.engine, member.engine.log
     following = (engine.leader, engine.leader_ballot if engine.leader else 0)
     fetching = (engine.fetch_from, engine.fetch_sent_ms) if catching_up else None
@@ -155,7 +155,7 @@ def member_key(member: Member_, catching_up: bool) -> Any:
         engine.promised, engine.saved, engine.durable_chosen, max(engine.ballot_seen, engine.promised),
         log.chosen, tuple(sorted(log.entries.values())), engine.origin_applied, fetching,
         following, engine.held_here, engine.held_by_leader, engine.waiting_promise,
-        campaign_key(engine.campaign), lead_key(engine.lead),
+        campaign_key(engine.campaign), lead_key(engine.lead, announces),
         tuple((p.number - engine.number, p.promise, p.ballot, p.votes, p.held, p.chosen) for p in engine.pending_writes),
         tuple((r.number - engine.number, r.hard_state, r.entries, r.messages_after) for r in member.writes),
         member.disk.hard_state, member.disk.entries,
@@ -206,7 +206,7 @@ class Explorer:
                     if self.broken:
                         raise Found(self.broken[0], [*self.trace(here), action])
                     key = self.key(successor)
-                    if key not in self.visited:
+                    if self.is_new(successor, key):
                         self.visited[key] = (here, action)
                         self.check(successor, key)
                         following.append(successor)
@@ -229,6 +229,9 @@ class Explorer:
 
     def key(self, state: State) -> Any:
         return tuple(member.key for member in state.members), *state[1:]
+
+    def is_new(self, state: State, key: Any) -> bool:
+        return key not in self.visited
 
     def trace(self, key: Any) -> list[str]:
         steps: list[str] = []
@@ -266,14 +269,19 @@ class Explorer:
         packet = self.packets[packet_id]
         where = self.instance.voters.index(packet.to)
         old = state.members[where]
-        member = self.open(old)
-        member.engine.step(NodeId(packet.sender), packet.incarnation, packet.message)
-        self.settle(member, self.is_safe(state, where))
+        member = self.receive(old, packet_id, self.is_safe(state, where))
         if member.key == old.key and not self.sent:
             return None
         left = ((packet_id, copies - 1),) if copies > 1 else ()
         network = state.network[:position] + left + state.network[position + 1 :]
         return self.close(state._replace(network=network), where, member)
+
+    def receive(self, old: Member_, packet_id: int, eager: bool) -> Member_:
+        """The node after it has handled the packet. What it has sent is in `self.sent`."""
+        packet = self.packets[packet_id]
+        member = self.open(old)
+        member.engine.step(NodeId(packet.sender), packet.incarnation, packet.message)
+        return self.settle(member, eager)
 
     def persist(self, state: State, where: int) -> State:
         member = self.open(state.members[where])

@@ -17,14 +17,24 @@ ONE_TO_TWO = ChangeInstance(
 )
 TWO_TO_ONE = ChangeInstance(voters=(1, 2), first_voters=(1, 2), changes=((2,),), slots=3, stands={2: 1}, wipes=(1, 2))
 WITH_A_CRASH = replace(TWO_TO_ONE, crashes=1)
-# These are explored to the stated depth, the others exhaustively.
-TWO_TO_THREE = ChangeInstance(first_voters=(1, 2), changes=((1, 2, 3),), slots=3, stands={2: 1}, wipes=(2,), depth=12)
-THREE_TO_TWO = ChangeInstance(changes=((1, 2),), slots=3, stands={3: 1}, wipes=(2,), learns=0, depth=10)
-LEADER_LEAVES = ChangeInstance(changes=((2, 3),), slots=3, stands={2: 1}, wipes=(1,), learns=0, depth=11)
-THREE_TO_FOUR = ChangeInstance(voters=(1, 2, 3, 4), changes=((1, 2, 3, 4),), slots=3, stands={}, wipes=(3,), learns=0, depth=12)
-TWO_CHANGES = ChangeInstance(
-    first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,), learns=1, depth=18
-)
+TWO_TO_THREE = ChangeInstance(first_voters=(1, 2), changes=((1, 2, 3),), slots=3, stands={2: 1}, wipes=(2,))
+THREE_TO_TWO = ChangeInstance(changes=((1, 2),), slots=3, stands={3: 1}, wipes=(2,), learns=0)
+FOUR = (1, 2, 3, 4)
+THREE_TO_FOUR = ChangeInstance(voters=FOUR, changes=(FOUR,), slots=3, stands={}, wipes=(3,))
+FOUR_TO_THREE = ChangeInstance(voters=FOUR, first_voters=FOUR, changes=((1, 2, 3),), slots=3, stands={}, wipes=(3,), learns=0)
+# Those with a depth are explored to that many steps, the others exhaustively.
+LARGER = {
+    "crash": WITH_A_CRASH,
+    "2-3": TWO_TO_THREE,
+    "3-2": THREE_TO_TWO,
+    "3-2-any-wipe": replace(THREE_TO_TWO, stands={}, wipes=(1, 2, 3), learns=1),
+    "3-4": THREE_TO_FOUR,
+    "4-3": FOUR_TO_THREE,
+    "1-2-3": ChangeInstance(first_voters=(1,), changes=((1, 2), (1, 2, 3)), slots=5, stands={2: 1}, wipes=(1,)),
+    "leader-leaves": ChangeInstance(changes=((2, 3),), slots=3, stands={2: 1}, wipes=(1,), learns=0, depth=12),
+    "3-4-rival": replace(THREE_TO_FOUR, stands={2: 1}, learns=0, depth=11),
+    "4-3-rival": replace(FOUR_TO_THREE, stands={2: 1}, depth=12),
+}
 
 
 def explore(instance: ChangeInstance) -> ChangeExplorer:
@@ -32,6 +42,8 @@ def explore(instance: ChangeInstance) -> ChangeExplorer:
     print(f"{explorer.run()} states, depth {explorer.depth}")
     assert any("proposes the voters" in action for action in explorer.reached())
     assert any("is wiped" in action for action in explorer.reached())
+    assert any("readmits" in action for action in explorer.reached())
+    assert explorer.last_chosen == instance.slots, "the next voters never choose an entry"
     return explorer
 
 
@@ -42,11 +54,7 @@ def test_the_smallest_changes_are_safe_in_every_interleaving(instance: ChangeIns
 
 @pytest.mark.full
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize(
-    "instance",
-    [WITH_A_CRASH, THREE_TO_TWO, LEADER_LEAVES, TWO_TO_THREE, THREE_TO_FOUR, TWO_CHANGES],
-    ids=["crash", "3-2", "leader-leaves", "2-3", "3-4", "1-2-3"],
-)
+@pytest.mark.parametrize("instance", LARGER.values(), ids=list(LARGER))
 def test_larger_changes_are_safe(instance: ChangeInstance) -> None:
     explore(instance)
 
