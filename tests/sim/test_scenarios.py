@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from loggos.app.build import Components
+from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.sim.scenarios.process_runner import SeedTask
-from loggos.sim.scenarios.scenario import SCENARIOS, RunReport
+from loggos.sim.scenarios.scenario import SCENARIOS, RunReport, run_seed, shortened
 from tests.sim.seeds import complaints, explored
 
 
@@ -25,6 +28,23 @@ def test_calm_answers_almost_everything() -> None:
     assert set(report.faults) <= {"pause", "crash"} and report.faults["crash"] == 1, (
         "stalls, and the leader's end after the chaos"
     )
+
+
+class DropsEvents(ZooKeeperConnection):
+    def queue_event(self, frame: bytes) -> None:
+        pass
+
+
+class ServerWithoutEvents(ZooKeeperServer):
+    def factory(self) -> ZooKeeperConnection:
+        return DropsEvents(self)
+
+
+def test_an_event_that_never_reaches_an_idle_client_is_found() -> None:
+    """A client must become idle with a watch set, and that znode must then change, so not every seed shows it."""
+    scenario, components = shortened(SCENARIOS["calm"], 0.3), Components(listener=ServerWithoutEvents)
+    reports = (run_seed(seed, scenario, components) for seed in range(1_000, 1_040))
+    assert any(violation.rule == "watch-missed" for report in reports for violation in report.violations)
 
 
 def test_three_regions_far_apart_make_progress_under_chaos() -> None:

@@ -61,3 +61,4 @@ def test_names_and_expectations() -> None:
     assert len(BUGS) >= 20
     for bug in BUGS.values():
         assert bug.expected and "real-work" not in bug.expected, bug.name
+        assert bug.make() != Components(), bug.name
