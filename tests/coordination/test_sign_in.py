@@ -15,6 +15,7 @@ from loggos.coordination.zookeeper.codec import AUTH_FAILED, NO_AUTH, Acl
 from loggos.coordination.zookeeper.requests import digest_id
 from loggos.coordination.zookeeper.sign_in import UnclaimedSessions
 from loggos.security.credentials import Credential, hash_secret
+from loggos.security.grants import Grant, Operation, ResourceType
 from loggos.security.state_machine import ChangeGrants, Enforce, RemoveUser, RotateSecret, SetRoles
 from tests.coordination.raw_client import Event, Reply, in_loop, settle
 from tests.coordination.secured_kit import SecuredCell, grant, secret_of, set_watches_body
@@ -172,8 +173,11 @@ async def test_changed_rights_close_the_connection_and_the_session_and_its_acls_
     cell = SecuredCell()
     alice, bob = await cell.signed_in("alice"), await cell.signed_in("bob")
     await alice.do(alice.create_with(b"/alice", OWN))
-    cell.change(ChangeGrants(add=(grant("alice", "/more"),)))
+    cell.change(ChangeGrants(add=(grant("alice", "/more"), Grant("user:*", ResourceType.TOPIC, "t", Operation.READ))))
+    cell.change(SetRoles("bob", ("readers",)))
     assert alice.closed and not bob.closed
+    cell.change(SetRoles("bob", ("admin",)))
+    assert bob.closed
     alice = await cell.signed_in("alice", resumes=alice)
     cell.change(RotateSecret("alice", Credential(hash_secret(secret_of("rotated"))), keep_old=False))
     assert alice.closed
@@ -279,7 +283,7 @@ async def test_read_only_mode_checks_the_sign_in_locally():
 def test_only_three_four_letter_words_stay_open_once_enforced(is_enforced):
     async def answered():
         cell = SecuredCell(is_enforced=is_enforced)
-        clients = {word: cell.client() for word in four_letter.WORDS}
+        clients = {word: cell.client() for word in {*four_letter.WORDS, *map(bytes.decode, four_letter.KNOWN)}}
         for word, client in clients.items():
             client.send(word.encode())
         return {word for word, client in clients.items() if b"whitelist" not in client.take()}

@@ -117,8 +117,8 @@ def grant(
 ) -> None:
     """Allow a user or a role to use a service.
 
-    `streams` stands for the topics, consumer groups and transactional ids with the prefix. The open connections of the affected
-    users are closed, and clients reconnect by themselves.
+    `streams` stands for the topics, consumer groups and transactional ids with the prefix. The grant also applies to clients
+    that are connected.
 
     Example: loggos grant alice streams orders
 

@@ -1,8 +1,8 @@
 """Signs clients in and checks their rights, for all listeners of one process.
 
 A connection starts as `access.anonymous`. When the client signs in, the listener gets a `Principal`: a copy of the user's rights
-that is cheap to check and never changes. So the listener registers the connection with `track`, and the connection is closed when
-that copy is outdated (safety rule 37). The client then reconnects and gets the current rights.
+that is cheap to check and never changes. So the listener registers the connection with `track`, and when that copy is outdated,
+the connection takes the current one or is closed (safety rule 37). A client that reconnects gets the current rights.
 """
 
 from __future__ import annotations
@@ -80,6 +80,7 @@ class TrackedConnection:
     principal: Principal
     client: Client
     close: Callable[[], None]
+    adopt: Callable[[Principal], bool] | None = None
 
 
 class AccessControl:
@@ -203,12 +204,15 @@ class AccessControl:
 
     # --- open connections -------------------------------------------------------------------------------------------------------
 
-    def track(self, principal: Principal, client: Client, close: Callable[[], None]) -> TrackedConnection:
+    def track(
+        self, principal: Principal, client: Client, close: Callable[[], None], adopt: Callable[[Principal], bool] | None = None
+    ) -> TrackedConnection:
         """Call `close` when the principal's rights change or its secret is removed. Call `untrack` when the connection ends.
 
+        If only roles or grants have changed, `adopt` first gets the current rights, and returns True to keep the connection.
         Track anonymous connections too: `loggos secure status` lists them, and enforcing security closes them.
         """
-        connection = TrackedConnection(principal, client, close)
+        connection = TrackedConnection(principal, client, close, adopt)
         self.connections[connection] = None
         return connection
 
@@ -224,7 +228,7 @@ class AccessControl:
             connection.close()
 
     def users_changed(self) -> None:
-        """Close the connections whose rights are outdated. Call it after the users state machine has changed or was restored."""
+        """Update or close the connections whose rights are outdated. Call it after the users have changed or were restored."""
         if self.secrets is not None and self.users.is_enforced and not self.is_enforced:
             self._enforce(self.secrets)
         current: dict[tuple[str, int, str], Principal | None] = {}
@@ -233,7 +237,12 @@ class AccessControl:
             key = (principal.name, principal.credential, connection.client.host)
             if key not in current:
                 current[key] = self._current(*key)
-            if current[key] != principal:
+            latest = current[key]
+            if latest == principal:
+                continue
+            if latest is not None and not latest.is_anonymous and connection.adopt is not None and connection.adopt(latest):
+                connection.principal = latest
+            else:
                 self.untrack(connection)
                 connection.close()
 

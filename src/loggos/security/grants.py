@@ -138,6 +138,14 @@ class Principal:
                 is_allowed = True
         return is_allowed
 
+    def keeps_rights_of(self, earlier: Principal, *resources: ResourceType) -> bool:
+        """Return whether all that `earlier` may do on these types of resource is still allowed. Only True is certain."""
+        if self.is_unrestricted or earlier.is_unrestricted:
+            return self.is_unrestricted
+        before = {grant for grant in earlier.grants if grant.resource in resources}
+        after = {grant for grant in self.grants if grant.resource in resources}
+        return all(grant.is_deny for grant in before - after) and not any(grant.is_deny for grant in after - before)
+
 
 ANONYMOUS: Final = Principal("", is_unrestricted=True)  # a client that has not signed in, while security is not enforced
 NO_RIGHTS: Final = Principal("")  # a client that has not signed in, once security is enforced

@@ -5,10 +5,11 @@ from dataclasses import replace
 
 from loggos.files.webhdfs.router import redacted
 from loggos.security.delegation_tokens import DelegationToken, parse_token, token_file
+from loggos.security.grants import ResourceType
 from loggos.security.state_machine import AddUser, ChangeGrants, Enforce, RemoveUser, RetireSecrets, RotateSecret
 from tests.files.simulation.kit import BLOCK
 from tests.files.simulation.play import data
-from tests.files.webhdfs.secured_play import DENIED, allow, basic, credential, secured_story
+from tests.files.webhdfs.secured_play import DENIED, allow, basic, credential, deny, secured_story
 
 
 async def home(play, **parameters):
@@ -81,18 +82,19 @@ async def test_a_node_that_is_cut_off_sends_a_user_that_it_does_not_know_elsewhe
 
 
 @secured_story()
-async def test_an_upload_ends_when_the_users_rights_change(play):
+async def test_an_upload_ends_only_when_its_user_loses_a_right(play):
     for user in ("alice", "bob"):
         await play.add_user(user, allow("/data"))
     uploads = [await play.begin("PUT", f"/data/{user}", "CREATE", headers=basic(user)) for user in ("alice", "bob")]
     for upload in uploads:
         upload.send(data(BLOCK))
     await asyncio.sleep(1)
+    await play.grant("bob", allow("/more"), deny("t", resource=ResourceType.TOPIC))
     await play.change(ChangeGrants(remove=(allow("/data")("user:alice"),)))
     assert [(await upload.end()).status for upload in uploads] == [0, 201]
     await asyncio.sleep(1)
     assert await play.names("bob", "/data") == ["bob"]
-    assert not await play.may("alice", "CREATE", "/data/alice")
+    assert not await play.may("alice", "CREATE", "/data/alice") and await play.may("bob", "MKDIRS", "/more")
 
 
 def test_a_token_has_hadoops_encoding():

@@ -111,12 +111,16 @@ class MemoryClient(asyncio.Transport):
         """Send bytes, and return the next frame without its length, or None if the connection is closed instead."""
         return self._owner.run(self._exchange(data))
 
-    async def _exchange(self, data):
+    def send(self, data):
+        """Send bytes. Call this inside the event loop."""
         while data and not self.is_closed:
             buffer = self.connection.get_buffer(-1)
             size = min(len(buffer), len(data))
             buffer[:size], data = data[:size], data[size:]
             self.connection.buffer_updated(size)
+
+    async def _exchange(self, data):
+        self.send(data)
         while not self._output and not self.is_closed:
             self._changed.clear()
             await self._changed.wait()

@@ -123,10 +123,14 @@ def test_grants_on_znodes_and_files_are_out_of_reach(broker, admin):
     assert list(broker.users.grants) == [ZNODES]
 
 
-def test_a_client_that_changes_its_own_rights_gets_the_response_first(broker):
+def test_a_client_that_changes_its_own_rights_or_password_gets_the_response_first(broker):
     manager = broker.client(MANAGER)
-    assert create(manager, acl(principal="User:*")) == [0]
-    assert not is_served(manager)
+    assert not manager.ask("DeleteAcls", 3, {"filters": [acl_filter()]}).filter_results[0].error_code
+    assert create(manager, acl()) == [Code.CLUSTER_AUTHORIZATION_FAILED]
+    broker.change(AddUser("boss", ("admin",), make_credential("boss", SECRET)))
+    boss = broker.signed_in("boss")
+    assert alter(boss, upsertion("boss")) == [0]
+    assert not is_served(boss)
 
 
 def test_an_anonymous_client_manages_nothing():

@@ -272,17 +272,48 @@ def test_anonymous_clients_are_served_and_tracked_until_security_is_enforced():
     [
         RemoveUser("ann"),
         RotateSecret("ann", Credential(hash_secret(b"other")), keep_old=False),
-        SetRoles("ann", ("readers",)),
-        ChangeGrants((grant("ann", Operation.READ, ResourceType.TOPIC, "t"),)),
     ],
 )
-def test_a_user_loses_its_connections_when_it_is_removed_or_changed(broker, change):
+def test_a_user_loses_its_connections_when_it_or_its_secret_is_removed(broker, change):
     """What KIP-368 achieves only when a session's lifetime ends."""
     ann, other = broker.signed_in("ann"), broker.client()
     broker.change(change)
     assert ann.is_closed and is_served(other)
     other.close()
     assert not broker.call(lambda: broker.access.connections) and not broker.server.connections
+
+
+def test_changed_rights_apply_to_the_next_request_of_an_open_connection(broker):
+    broker.add_topic("t")
+    ann = broker.signed_in("ann")
+    allowed = grant("ann", Operation.READ, ResourceType.TOPIC, "t")
+    for change, is_shown in (
+        (ChangeGrants(add=(allowed,)), True),
+        (ChangeGrants(remove=(allowed,)), False),
+        (SetRoles("ann", ("admin",)), True),
+        (AddUser("other", ("admin",), ANN), True),
+        (SetRoles("ann", ()), False),
+    ):
+        broker.change(change)
+        assert bool(ann.ask("Metadata", 12, {"topics": None}).topics) == is_shown, change
+    broker.change(RemoveUser("ann"))
+    assert ann.is_closed
+
+
+@pytest.mark.parametrize("is_deny", [False, True])
+def test_a_waiting_fetch_ends_only_when_its_user_loses_a_right_on_topics(broker, is_deny):
+    broker.add_topic("t")
+    allowed = grant("ann", Operation.READ, ResourceType.TOPIC, "t")
+    on_group = grant("ann", Operation.READ, ResourceType.GROUP, "g")
+    broker.change(ChangeGrants((allowed, on_group)))
+    ann = broker.signed_in("ann")
+    topics = [{"topic": "t", "partitions": [{"partition": 0, "partition_max_bytes": 1}]}]
+    broker.call(ann.send, encode("Fetch", 12, {"topics": topics, "min_bytes": 1, "max_wait_ms": 1 << 30}))
+    broker.change(ChangeGrants(add=(grant("ann", Operation.READ, ResourceType.TOPIC, "more"),), remove=(on_group,)))
+    assert not ann.is_closed
+    denial = grant("ann", Operation.ALL, ResourceType.TOPIC, "*", is_deny=True)
+    broker.change(ChangeGrants(add=(denial,)) if is_deny else ChangeGrants(remove=(allowed,)))
+    assert ann.is_closed
 
 
 @pytest.mark.parametrize("version", [0, 1])

@@ -5,7 +5,7 @@ These subclasses take the place of the plain ones, so that a node without securi
 - A sign-in is checked on this node. The log gets only the identity `sasl:NAME`, which makes that user the session's owner.
 - Until it signs in, a client may only ping, authenticate or close, and its pings do not keep the session alive. That holds once
   security is enforced, and before that for a session that has an owner.
-- A connection keeps the rights that it had at sign-in, and is closed when they change.
+- A connection keeps the rights that it had at sign-in, and is closed when those on znodes change.
 
 See docs/internals/safety-rules.md, rules 34 and 36 to 38.
 """
@@ -43,7 +43,7 @@ from loggos.coordination.zookeeper.server import ZooKeeperServer
 from loggos.coordination.zookeeper.sign_in import Credentials, UnclaimedSessions, read_credentials
 from loggos.coordination.zookeeper.states import CLOSED, ENDING, LIVE
 from loggos.security.access import SIGN_IN_DEADLINE_MS, AccessControl, Client, SignInError, TrackedConnection, client_of
-from loggos.security.grants import NO_RIGHTS, Operation, Principal
+from loggos.security.grants import NO_RIGHTS, Operation, Principal, ResourceType
 from loggos.security.state_machine import NODE_USER
 
 PROTOCOL: Final = "zookeeper"
@@ -131,7 +131,13 @@ class SecuredConnection(ZooKeeperConnection):
         may_lose_rights = principal.is_anonymous and self.may_send_secrets
         self.checks_writes = may_lose_rights or not principal.is_unrestricted
         self.access.untrack(self._tracked)
-        self._tracked = self.access.track(principal, self.client, lambda: self.close("the client's rights have changed"))
+        close = lambda: self.close("the client's rights have changed")
+        self._tracked = self.access.track(principal, self.client, close, self._is_unaffected_by)
+
+    def _is_unaffected_by(self, latest: Principal) -> bool:
+        """Return whether the user's changed rights are the same on znodes, so that its locks need not be suspended."""
+        earlier = self.principal
+        return latest.keeps_rights_of(earlier, ResourceType.ZNODE) and earlier.keeps_rights_of(latest, ResourceType.ZNODE)
 
     def user_identities(self) -> Identities:
         """Return the (scheme, id) pairs against which znode ACLs are checked for the signed-in user.

@@ -25,7 +25,7 @@ from loggos.files.webhdfs.session import Session
 from loggos.security.access import Client, SignInError, client_of
 from loggos.security.basic_auth import parse_basic
 from loggos.security.delegation_tokens import parse_token
-from loggos.security.grants import Principal
+from loggos.security.grants import Principal, ResourceType
 
 _HOW_TO_SIGN_IN: Final = "send a user's name and secret by HTTP Basic, or a token as `delegation`"
 _NEVER_MS: Final = 1 << 63
@@ -43,7 +43,7 @@ class _Attempt(NamedTuple):
 class Sessions:
     """Authenticates WebHDFS requests, and caches the result for each HTTP connection.
 
-    It closes a connection when its user's rights change (safety rule 37).
+    It closes a connection when its user loses a right on files or locks, which ends a transfer in progress (safety rule 37).
     """
 
     def __init__(self, context: FilesContext) -> None:
@@ -109,9 +109,14 @@ class Sessions:
             if not session.is_catching_up:
                 connection.transport.abort()
 
+        def adopt(latest: Principal) -> bool:
+            session.valid_until_ms = 0  # The next request gets the current rights.
+            earlier = session.principal
+            return latest.roles == earlier.roles and latest.keeps_rights_of(earlier, ResourceType.FILE, ResourceType.ZNODE)
+
         self.end(connection)
         self._sessions[connection] = session
-        session.tracked = self._access.track(session.principal, session.client, rights_changed)
+        session.tracked = self._access.track(session.principal, session.client, rights_changed, adopt)
         return session
 
     def end(self, connection: HttpConnection) -> None:

@@ -180,7 +180,7 @@ def _guard_coroutine(handler: Handler, rule: Rule) -> Handler:
             review = Review(broker, caller, request).apply(rule)
         except StaleMetadataError:
             await caller.access.catch_up()
-            review = Review(broker, caller, request, is_current=True).apply(rule)
+            review = Review(broker, caller_of(request), request, is_current=True).apply(rule)
         if review.is_answered:
             return review.amended(review.response)
         return review.amended(await cast("Awaitable[Response]", handler(broker, review.request)))

@@ -14,7 +14,7 @@ AUDITED_DENIALS_MAX: Final = 16  # per request, which may name a great many reso
 class Caller:
     """The identity and access rights of a client connected to a secured broker, against which its requests are authorized.
 
-    The rights are fixed for the life of the connection, which is closed if the user's rights change.
+    The rights are fixed. When the user's rights change, its connection gets another `Caller`.
     """
 
     def __init__(self, access: AccessControl, principal: Principal, client: Client) -> None:

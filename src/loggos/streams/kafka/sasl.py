@@ -1,7 +1,7 @@
 """Signs clients in to a secured broker: SaslHandshake and SaslAuthenticate, with PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512.
 
 A connection gets one attempt, and is closed if that fails. The session has no lifetime (KIP-368), because the connection is
-closed as soon as the user's secret or rights change.
+closed as soon as the user's secret is removed.
 """
 
 from __future__ import annotations

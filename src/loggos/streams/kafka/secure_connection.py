@@ -19,7 +19,7 @@ from loggos.base.interfaces import Buffer
 from loggos.base.limits import KAFKA_SIGN_IN_BYTES_MAX
 from loggos.protocols.kafka.schema import messages
 from loggos.security.access import SIGN_IN_DEADLINE_MS, AccessControl, Client, TrackedConnection, client_of
-from loggos.security.grants import Principal
+from loggos.security.grants import Principal, ResourceType
 from loggos.streams.kafka.callers import Caller
 from loggos.streams.kafka.connection import FRAME_BYTES, HEAD_BYTES, KafkaConnection, RawRequest
 from loggos.streams.kafka.memory_budget import MemoryBudget
@@ -36,8 +36,9 @@ def _keys(*names: str) -> frozenset[int]:
 
 _SIZE: Final = struct.Struct(">i")
 _SASL_AUTHENTICATE: Final = messages()["SaslAuthenticate", "request"].key
+_FETCH: Final = messages()["Fetch", "request"].key
 _BEFORE_SIGN_IN: Final = _keys("ApiVersions", "SaslHandshake", "SaslAuthenticate")
-_CHANGING_RIGHTS: Final = _keys("CreateAcls", "DeleteAcls", "AlterUserScramCredentials")
+_CHANGING_PASSWORDS: Final = _keys("AlterUserScramCredentials")
 _SIGN_IN_FRAME_BYTES: Final = range(HEAD_BYTES, KAFKA_SIGN_IN_BYTES_MAX + 1)
 _TOKEN_BYTES: Final = range(4, KAFKA_SIGN_IN_BYTES_MAX + 1)  # no mechanism has a shorter message
 
@@ -158,7 +159,7 @@ class SecureConnection(KafkaConnection):
         self._parse = RawToken if uses_raw_tokens else RawRequest
 
     def admit(self, principal: Principal) -> None:
-        """End the sign-in phase of a Kafka connection, and serve the client as `principal` until that user's rights change."""
+        """End the sign-in phase of a Kafka connection, and serve the client as `principal`, with that user's current rights."""
         if self._transport.is_closing():
             return
         self._stop_deadline()
@@ -167,16 +168,29 @@ class SecureConnection(KafkaConnection):
         self._parse = RawRequest
         self.caller = Caller(self.access, principal, self.client)
         self.user = principal.name or self.user
-        self._tracked = self.access.track(principal, self.caller.client, self._on_rights_changed)
+        self._tracked = self.access.track(principal, self.caller.client, self._on_rights_changed, self._adopt)
+
+    def _adopt(self, principal: Principal) -> bool:
+        """Authorize further requests with the user's changed rights. Return False if the connection must be closed instead.
+
+        It must be if a waiting Fetch could return records that the user may not read any more. Otherwise it stays open, as in
+        Kafka, because after a disconnect librdkafka can hang for ever in send_offsets_to_transaction (its issue 5456).
+        """
+        assert self.caller is not None
+        is_fetching = self._in_progress and self._last_key == _FETCH
+        if is_fetching and not principal.keeps_rights_of(self.caller.principal, ResourceType.TOPIC):
+            return False
+        self.caller = Caller(self.access, principal, self.caller.client)
+        return True
 
     # --- closing ----------------------------------------------------------------------------------------------------------------
 
     def _on_rights_changed(self) -> None:
         """Close the connection because its user's credentials or rights have changed, so that the client must sign in again.
 
-        If its request in progress is one that changes rights, it may be the cause, so its response is sent first.
+        If its request in progress changes a password, it may be the cause, so its response is sent first.
         """
-        if self._in_progress and self._last_key in _CHANGING_RIGHTS:
+        if self._in_progress and self._last_key in _CHANGING_PASSWORDS:
             self.finish()
         else:
             self.evict()
