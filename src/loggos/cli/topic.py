@@ -76,13 +76,20 @@ def _brokers_of(cluster: str) -> str:
 
     addresses = parse_cluster(cluster_or_profile(cluster))
     require_cluster(",".join(addresses))
-    registrations: list[dict[str, Any]] = []
-    for address in addresses:
-        registrations = registrations or console_status(address, STATUS_TIMEOUT_MS / 1000).get("parts", [])
-    servers = [each["addresses"]["kafka"] for each in registrations if "kafka" in each["addresses"]]
-    if not servers:  # the consoles may be unreachable from here; each node also reports its own broker on its client port
+
+    def from_consoles() -> list[str]:
+        registrations: list[dict[str, Any]] = []
+        for address in addresses:
+            registrations = registrations or console_status(address, STATUS_TIMEOUT_MS / 1000).get("parts", [])
+        return [each["addresses"]["kafka"] for each in registrations if "kafka" in each["addresses"]]
+
+    def from_client_ports() -> list[str]:
         nodes = [node_configuration(address, STATUS_TIMEOUT_MS / 1000) for address in addresses]
-        servers = [node["kafka"] for node in nodes if "kafka" in node]
+        return [node["kafka"] for node in nodes if "kafka" in node and not node["kafka"].endswith(":0")]
+
+    # A console lists all brokers, but may be unreachable from here. A secured one refuses most users, and audits each refusal.
+    is_secured = current_profile() is not None
+    servers = (from_client_ports() or from_consoles()) if is_secured else (from_consoles() or from_client_ports())
     if not servers:
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
         raise Situation.NO_CLUSTER.error(address=cluster, reason="its nodes respond too slowly", option="--cluster")
@@ -402,6 +409,8 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
     addresses = parse_cluster(cluster)
     require_cluster(",".join(addresses))
     responses = [console_status(address, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
+    if not any(responses) and current_profile() is not None:
+        return [*_state_from_brokers(what, _brokers_of(cluster)), "for the reasons, a user needs describe on the cluster"]
     if not any(responses):
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
         raise Situation.NO_CLUSTER.error(

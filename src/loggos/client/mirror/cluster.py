@@ -34,6 +34,8 @@ _LENGTH_END: Final = 12  # a batch's length counts from here
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
 _NOT_YET: Final = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.LEADER_NOT_AVAILABLE)
+# librdkafka looks for the coordinator of its placeholder group, on which the user needs no right. That error has no partition.
+_HARMLESS: Final = (KafkaError._PARTITION_EOF, KafkaError.GROUP_AUTHORIZATION_FAILED)
 _CONSUMER: Final = {
     "enable.auto.commit": False,
     "auto.offset.reset": "error",  # a reset would silently skip deleted records
@@ -147,7 +149,9 @@ class MirrorCluster:
         """Return the size of a partition's log on its leader, which is what retention.bytes limits."""
         request = {"topics": [{"topic": name, "partitions": [partition]}]}
         response = self._retry(lambda: self._leader(self._metadata(name), partition).ask("DescribeLogDirs", request))
-        raise_for_error(response.error_code, f"size of {name}/{partition} at {self.servers}")
+        is_denied = response.error_code == Code.CLUSTER_AUTHORIZATION_FAILED
+        advice = "the check of retention.bytes needs describe on the cluster: grant it, and run again"
+        raise_for_error(response.error_code, f"size of {name}/{partition} at {self.servers}", advice if is_denied else None)
         sizes = [one.partition_size for directory in response.results for topic in directory.topics for one in topic.partitions]
         return int(max(sizes, default=0))
 
@@ -284,7 +288,7 @@ def _advance(messages: list[Any], positions: dict[int, int], end: int | None, bl
     """
     errors = [error for error in map(Message.error, messages) if error is not None]
     for error in errors:
-        if error.code() != KafkaError._PARTITION_EOF:
+        if error.code() not in _HARMLESS:
             raise KafkaException(error)
     if end is None:
         return []
