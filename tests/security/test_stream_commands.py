@@ -57,7 +57,7 @@ def test_each_command_works_with_its_natural_grant(secured, tmp_path):
     assert "audit denied: user=cmd-" not in secured.log()
     assert "in-sync replicas" in loggos_json("topic", "why", "cmd/0", **reader)["why"][0]
     assert "lacks the right delete" in error_line("topic", "rm", "cmd", "--yes", code=1, **reader)
-    assert "lacks the right describe" in error_line("topic", "show", "other", code=1, **reader)
+    assert "needs a grant" in error_line("topic", "show", "other", code=1, **reader)
     loggos("group", "rm", "cmd", "--yes", **owner)
     loggos("topic", "rm", "cmd", "--yes", **owner)
 

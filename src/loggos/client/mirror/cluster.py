@@ -34,8 +34,6 @@ _LENGTH_END: Final = 12  # a batch's length counts from here
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
 _NOT_YET: Final = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.LEADER_NOT_AVAILABLE)
-# librdkafka looks for the coordinator of its placeholder group, on which the user needs no right. That error has no partition.
-_HARMLESS: Final = (KafkaError._PARTITION_EOF, KafkaError.GROUP_AUTHORIZATION_FAILED)
 _CONSUMER: Final = {
     "enable.auto.commit": False,
     "auto.offset.reset": "error",  # a reset would silently skip deleted records
@@ -288,9 +286,11 @@ def _advance(messages: list[Any], positions: dict[int, int], end: int | None, bl
     """
     errors = [error for error in map(Message.error, messages) if error is not None]
     for error in errors:
-        if error.code() not in _HARMLESS:
+        if error.code() not in (KafkaError._PARTITION_EOF, KafkaError.GROUP_AUTHORIZATION_FAILED):
             raise KafkaException(error)
-    if end is None:
+    if errors:  # librdkafka looks for the coordinator of its placeholder group, on which the user needs no right
+        messages = [each for each in messages if each.error() is None or each.error().code() == KafkaError._PARTITION_EOF]
+    if end is None or not messages:
         return []
     last = messages[-1]
     number = last.partition()

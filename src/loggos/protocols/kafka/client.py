@@ -58,7 +58,8 @@ def raise_for_error(error: int, what: str, reason: str | None = None) -> None:
     """Raise KafkaFailure if `error` is not 0. The message is `what`, followed by `reason` or the code's name."""
     if error:
         code = Code(error) if error in Code._value2member_map_ else Code.UNKNOWN_SERVER_ERROR
-        raise KafkaFailure(f"{what}: {reason or code.name.lower().replace('_', ' ')}", code)
+        advice = ": the user needs a grant or ACL for this" if code.name.endswith("AUTHORIZATION_FAILED") else ""
+        raise KafkaFailure(f"{what}: {reason or code.name.lower().replace('_', ' ') + advice}", code)
 
 
 class BrokerConnection:
