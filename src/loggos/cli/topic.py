@@ -410,7 +410,7 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
     require_cluster(",".join(addresses))
     responses = [console_status(address, STATUS_TIMEOUT_MS / 1000, page) for address in addresses]
     if not any(responses) and current_profile() is not None:
-        return [*_state_from_brokers(what, _brokers_of(cluster)), "for the reasons, a user needs describe on the cluster"]
+        return [*_state_from_brokers(what, _brokers_of(cluster)), "no console gave reasons: they need describe on the cluster"]
     if not any(responses):
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
         raise Situation.NO_CLUSTER.error(
