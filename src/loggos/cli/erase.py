@@ -56,6 +56,9 @@ def erase_key(
 @erase_app.command("file")
 def erase_file(
     path: Annotated[str, Argument(help="The absolute path that the file or directory had, or its path in the trash")],
+    snapshots_checked: Annotated[
+        bool, Option("--snapshots-checked", help="None of the deleted files that snapshots keep under other paths is this one")
+    ] = False,
     cluster: ClusterOption = DEFAULT_CLUSTER,
     profile: ProfileOption = None,
     console: ConsoleOption = "",
@@ -78,7 +81,7 @@ def erase_file(
         copies = api.call("erase/find", path=path, timeout_s=FIND_TIMEOUT_S)
         lines = [f"This permanently deletes {copy}" for copy in copies] or [f"The trash has no copy of {path}."]
         _confirm([*lines, "All blocks that hold bytes of deleted files will be rewritten."])
-    erasure = api.call("erase/file", path=path, timeout_s=ERASURE_TIMEOUT_S)
+    erasure = api.call("erase/file", path=path, snapshots_checked=snapshots_checked, timeout_s=ERASURE_TIMEOUT_S)
     lines = [f"Deleted {copy}" for copy in erasure["deleted"]] or [f"Deleted no copy of {path} from the trash."]
     lines.append(f"Found bytes of deleted files in {erasure['repacked_blocks']} shared block(s).")
     _report(erasure, lines, f"bytes of a file that was deleted at {path}", as_json=as_json)

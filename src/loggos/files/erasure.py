@@ -40,14 +40,14 @@ _TRASH: Final[_Pattern] = ("user", re.compile(".+"), ".Trash", re.compile(".+"))
 class Deletion(NamedTuple):
     """The result of deleting a file from the trash in order to erase it.
 
-    `deleted` are the removed paths, `in_snapshots` are the paths at which snapshots still keep the file, and `snapshots` is the
-    number of all snapshots.
+    `deleted` are the removed paths, and `in_snapshots` are the paths at which snapshots still keep the file. `maybe_in_snapshots`
+    are paths of the other deleted files that snapshots keep. Any of them may be this file before it was renamed.
     """
 
     deleted: list[str]
     problems: list[str]
     in_snapshots: list[str]
-    snapshots: int
+    maybe_in_snapshots: list[str]
 
 
 def _matches(pattern: _Pattern, names: Sequence[str]) -> bool:
@@ -154,7 +154,10 @@ class FileEraser:
         pending = [directory.key for directory in tree.deleted]
         if not await poll_until(lambda: not pending or not len(tree.deleted), WAIT_S):
             problems.append("the files of deleted directories are still being freed")
-        return Deletion(deleted, problems, await self._find_in_snapshots(names, ids), len(self._machine.snapshots.all))
+        in_snapshots = await self._find_in_snapshots(names, ids)
+        is_named = lambda kept: any(paths.is_within(kept, named) for named in in_snapshots)
+        others = [kept async for kept in paced(await self._deleted_in_snapshots()) if not is_named(kept)]
+        return Deletion(deleted, problems, in_snapshots, others)
 
     async def _find_in_snapshots(self, names: Sequence[str], ids: Collection[int]) -> list[str]:
         """Return the paths at which snapshots still keep a file that is being erased.
@@ -163,16 +166,9 @@ class FileEraser:
         `ids`.
         """
         tree = self._machine.tree
-        snapshots = self._machine.snapshots
         is_any_id_left = bool(ids) and any([file.id in ids async for file in self._all_files()])
         found: dict[str, None] = {}
-        async for snapshot in paced(snapshots.all.walk()):
-            directory = snapshots.snapshottable.get(snapshot.folder)
-            top = tree.directories.get(snapshot.key)
-            if directory is None or top is None:
-                continue
-            above = paths.split(directory.path)
-            root = paths.join([*above, paths.SNAPSHOTS, snapshot.name])
+        async for above, root, top in self._snapshots():
             count = len(found)
             for pattern in (names, _trash_pattern(names)):
                 if _matches(pattern, above):
@@ -182,6 +178,41 @@ class FileEraser:
             if len(found) >= SNAPSHOTS_NAMED_MAX:
                 break
         return list(found)[:SNAPSHOTS_NAMED_MAX]
+
+    async def _snapshots(self) -> AsyncIterator[tuple[Sequence[str], str, Directory]]:
+        """Yield, for each snapshot, the path components of its directory, its own path, and its top inode."""
+        snapshots = self._machine.snapshots
+        async for snapshot in paced(snapshots.all.walk()):
+            directory = snapshots.snapshottable.get(snapshot.folder)
+            top = self._machine.tree.directories.get(snapshot.key)
+            if directory is not None and top is not None:
+                above = paths.split(directory.path)
+                yield above, paths.join([*above, paths.SNAPSHOTS, snapshot.name]), top
+
+    async def _deleted_in_snapshots(self) -> list[str]:
+        """Return one path for each file that has bytes in a snapshot, and has been deleted or overwritten since."""
+        tree = self._machine.tree
+        if not len(self._machine.snapshots.all):
+            return []
+        # Snapshots share unchanged directories with the live tree and with each other, so each version is read at most once.
+        live = traversal.descendants(tree, "/", tree.root, directories_only=True)
+        seen = {node.key async for _, node in paced(live) if isinstance(node, Directory)}
+        waiting = [(root, top) async for _, root, top in self._snapshots()]
+        found: dict[int, str] = {}
+        while waiting:
+            path, directory = waiting.pop()
+            if directory.key in seen:
+                continue
+            seen.add(directory.key)
+            async for name, node in paced(traversal.children(tree, directory)):
+                if isinstance(node, Directory):
+                    waiting.append((paths.child(path, name), node))
+                elif node.length:
+                    found.setdefault(node.id, paths.child(path, name))
+            await asyncio.sleep(0)
+        async for _, node in paced(traversal.descendants(tree, "/", tree.root) if found else ()):
+            found.pop(node.id, None)
+        return list(found.values())
 
     async def _all_files(self) -> AsyncIterator[File]:
         """Yield the inode of every file, including those in snapshots, as of the start of the iteration."""

@@ -53,6 +53,8 @@ def test_the_exit_code_says_whether_a_file_is_erased(secured):
     erasure = loggos_json(*words, code=1)
     assert not erasure["is_complete"] and "/erased/.snapshot/s/gone" in json.dumps(erasure["remains"])
     assert holding(files_in(secured.data), b"a file to erase")
+    other = ["erase", "file", "/erased/other", "--yes", "--profile", secured.admin_path]
+    assert b"/erased/.snapshot/s/gone\n" in loggos(*other, "--snapshots-checked").stdout
     loggos("fs", "snapshot", "rm", "/erased", "s", LOGGOS_PROFILE=secured.admin_path)
     assert loggos_json(*words)["is_complete"] and not holding(files_in(secured.data), b"a file to erase")
     assert fs.cat_file("/erased/kept") == b"a file to keep"

@@ -15,7 +15,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.streams.erasure import KeyEraser
 from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.replicas.partition import ACKS_ALL
-from loggos.streams.topics.changes import DeleteBefore
+from loggos.streams.topics.changes import DeleteBefore, ReassignPartition
 from loggos.streams.topics.creation import TopicSpec
 from loggos.streams.transactions.commands import AddToTxn, InitProducer
 from loggos.streams.transactions.table_rows import ProducerIdentity
@@ -68,9 +68,9 @@ def batch_of(*records, codec=0, producer=-1):
     return bytearray(builder.build())
 
 
-def erase(scene, method, *arguments):
+def erase(scene, method, *arguments, **options):
     node = scene.cluster.nodes["n1"]
-    return scene.run(getattr(node.erasure, method)(*arguments, lambda: None), node.env, 300)
+    return scene.run(getattr(node.erasure, method)(*arguments, lambda: None, **options), node.env, 300)
 
 
 def blockers(erasure):
@@ -130,11 +130,12 @@ def test_a_key_leaves_all_segments_and_journals_and_the_next_backup(three, tmp_p
         batches = {first: batch_of((KEY, value), (b"bob", b"stays " * 20), codec=codec), other: batch_of((b"carol", KEY))}
         append_together(three, batches)
     append_together(three, {second: batch_of((KEY, None, SECRET + b" in a header")), other: batch_of((b"dave", b"stays"))})
-    three.backup()
+    earlier = three.backup().manifest
     for wanted in (*[b"%s %d" % (SECRET, codec) for codec in CODECS], b"in a header"):
         assert hosts_of(on_disks(three, wanted)) == {"n1", "n2", "n3"}
         assert holding(files_in(tmp_path), wanted)
     assert any("journal" in name for name in on_disks(three))
+    assert not any(SECRET + b" 1" in data for data in files_in(tmp_path).values())  # gzip: only decoding finds it
     untouched = records(three, 1, other)
 
     erasure = erase(three, "erase_key", "people", KEY)
@@ -147,9 +148,22 @@ def test_a_key_leaves_all_segments_and_journals_and_the_next_backup(three, tmp_p
 
     again = erase(three, "erase_key", "people", KEY)
     assert (again.is_complete, again.partitions, records(three, 1, first)) == (True, (), expected)
-    three.backup()
+    increment = three.backup()
+    assert increment.manifest.size - increment.read_bytes == sum(piece.size for piece in earlier.partitions[2].pieces) > 0
     prune(three.repository, 1)
     assert not holding(files_in(tmp_path), SECRET) and holding(files_in(tmp_path), b"stays stays")
+
+
+def test_an_increment_from_a_replica_that_copied_the_erased_log_has_no_value(three, tmp_path):
+    (key,) = create_topic(three, 1, (1,))
+    three.append(key, batch_of((KEY, SECRET), (b"bob", b"stays")))
+    three.backup()
+    assert erase(three, "erase_key", "people", KEY).is_complete
+    three.propose(ReassignPartition(*key, three.brokers[1].topics.partitions[key].epoch, (2,)))
+    three.until(lambda: three.brokers[1].topics.partitions[key].replicas == (2,))
+    three.backup()
+    prune(three.repository, 1)
+    assert not holding(files_in(tmp_path), SECRET) and holding(files_in(tmp_path), b"stays")
 
 
 def test_a_wiped_journal_survives_a_power_cut_and_takes_further_batches(one):
@@ -276,7 +290,8 @@ def test_a_file_leaves_the_trash_all_packs_and_blocks_and_the_next_backup(three,
     assert {path: content_of(three, path) for path in kept} == kept
     again = erase(three, "erase_file", "/data/f")
     assert (again.is_complete, again.deleted, again.repacked_blocks) == (True, (), 0)
-    three.backup()
+    increment = three.backup()
+    assert increment.manifest.size - increment.read_bytes >= len(kept["/data/large"])
     prune(three.repository, 1)
     assert not holding(files_in(tmp_path), SECRET) and holding(files_in(tmp_path), b"kept after")
 
@@ -351,3 +366,28 @@ def test_snapshots_that_keep_a_file_are_named_and_stay_readable(one):
     for name in ("first", "second"):
         one.files("DELETE", "/data", "DELETESNAPSHOT", snapshotname=name)
     assert erase(one, "erase_file", "/data/f").is_complete and not on_disks(one)
+
+
+@pytest.mark.parametrize("is_trashed", [False, True], ids=["deleted for good", "by an earlier run from the trash"])
+def test_a_snapshot_that_keeps_a_deleted_file_under_an_earlier_path_is_named(one, is_trashed):
+    for path, content in {"/in/a/b/old": SECRET, "/in/a/moved": b"live", "/in/c/same": b"live", "/in/a/empty": b""}.items():
+        one.files("PUT", path, "CREATE", content)
+    one.files("PUT", "/in", "ALLOWSNAPSHOT")
+    one.files("PUT", "/in", "CREATESNAPSHOT", snapshotname="s")
+    one.files("PUT", "/in/a/moved", "RENAME", destination="/moved")
+    one.files("DELETE", "/in/a/empty", "DELETE")
+    assert erase(one, "erase_file", "/unrelated").is_complete  # the snapshot has no deleted bytes
+    one.files("PUT", "/in/a/b/old", "RENAME", destination="/f")
+    if is_trashed:
+        move_to_trash(one, "/f", f"{TRASH}/Current/f")
+        assert blockers(erase(one, "erase_file", "/f")) == [
+            "/in/.snapshot/s/a/b/old is in a snapshot: delete that with `loggos fs snapshot rm`"
+        ]
+    else:
+        one.files("DELETE", "/f", "DELETE")
+    (blocker,) = blockers(erase(one, "erase_file", "/f"))
+    assert "under an earlier path: /in/.snapshot/s/a/b/old. " in blocker and on_disks(one)
+    checked = erase(one, "erase_file", "/unrelated", snapshots_checked=True)
+    assert checked.is_complete and any(each.message.endswith("/s/a/b/old") for each in checked.remains)
+    one.files("DELETE", "/in", "DELETESNAPSHOT", snapshotname="s")
+    assert erase(one, "erase_file", "/f").is_complete and not on_disks(one)

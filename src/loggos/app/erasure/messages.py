@@ -70,10 +70,14 @@ class RemoveValues(Step, frozen=True):
 
 
 class DeleteFromTrash(Step, frozen=True):
-    """Delete the copies of a path in all trash directories. With `is_dry_run`, only list them."""
+    """Delete the copies of a path in all trash directories. With `is_dry_run`, only list them.
+
+    `snapshots_checked` means that the operator knows that no snapshot has the file under another path.
+    """
 
     path: str
     is_dry_run: bool
+    snapshots_checked: bool = False
 
 
 class ClosePacks(Step, frozen=True):

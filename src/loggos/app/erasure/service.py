@@ -151,12 +151,15 @@ class ErasureService(NodeService, BaseLogListener):
             raise NotReadyError(run.remains[0].message)
         return paths
 
-    async def erase_file(self, path: str, on_start: Callable[[], None]) -> Erasure:
-        """Delete a path from the trash, and erase the bytes of all deleted files. `on_start` is called before any change."""
+    async def erase_file(self, path: str, on_start: Callable[[], None], *, snapshots_checked: bool = False) -> Erasure:
+        """Delete a path from the trash, and erase the bytes of all deleted files. `on_start` is called before any change.
+
+        A deleted file that a snapshot keeps under another path makes the erasure incomplete, unless `snapshots_checked` is set.
+        """
         async with self._begin() as run:
             await self._list_trash(run, path)
             on_start()
-            deleted = await self._ask_store(run, DeleteFromTrash(path, is_dry_run=False))
+            deleted = await self._ask_store(run, DeleteFromTrash(path, is_dry_run=False, snapshots_checked=snapshots_checked))
             await self._ask(run, ClosePacks())
             blocks = sorted({block for result in await self._ask(run, FindBlocks()) for block in result.blocks})
             if blocks:

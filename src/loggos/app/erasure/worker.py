@@ -134,9 +134,12 @@ class ErasureWorker(BaseLogListener):
         remains = [Remnant("trash", problem) for problem in deletion.problems[:PROBLEMS_NAMED_MAX]]
         for path in deletion.in_snapshots:
             remains.append(Remnant("snapshot", f"{path} is in a snapshot: delete that with `loggos fs snapshot rm`"))
-        if deletion.snapshots and not remains:
-            message = f"{deletion.snapshots} snapshot(s) do not have this path, but keep the file if it had another path then"
-            remains.append(Remnant("snapshot", message, is_on_nodes=False))
+        if others := deletion.maybe_in_snapshots:
+            named = others[:PROBLEMS_NAMED_MAX]
+            more = f" and {len(others) - len(named)} more" if len(others) > len(named) else ""
+            message = f"snapshots keep deleted files that may be this one under an earlier path: {', '.join(named)}{more}"
+            advice = "" if step.snapshots_checked else ". Delete those snapshots, or add --snapshots-checked if none is this file"
+            remains.append(Remnant("snapshot", message + advice, is_on_nodes=not step.snapshots_checked))
         return StepResult(tuple(remains), paths=tuple(deletion.deleted))
 
     def _problems(self, kind: str, problems: Iterable[str]) -> tuple[Remnant, ...]:

@@ -19,9 +19,18 @@ class TopicKey(Arguments, frozen=True):
 
 
 class FilePath(Arguments, frozen=True):
-    """The arguments of the admin API calls that erase a deleted file: the path that it had, or its path in the trash."""
+    """The arguments of an admin API call that names a deleted file: the path that it had, or its path in the trash."""
 
     path: str
+
+
+class FileErasure(FilePath, frozen=True):
+    """The arguments of the admin API call that erases a deleted file.
+
+    `snapshots_checked` means that the operator knows that no snapshot has the file under another path.
+    """
+
+    snapshots_checked: bool = False
 
 
 async def erase_key(call: Call, arguments: TopicKey) -> Erasure:
@@ -37,10 +46,12 @@ async def find_in_trash(call: Call, arguments: FilePath) -> tuple[str, ...]:
     return await call.node.erasure.find_in_trash(arguments.path)
 
 
-async def erase_file(call: Call, arguments: FilePath) -> Erasure:
+async def erase_file(call: Call, arguments: FileErasure) -> Erasure:
     """Erase the bytes of a deleted file."""
     path = arguments.path
-    erasure = await call.node.erasure.erase_file(path, lambda: call.audit("begin erasing file", path=path))
+    is_checked = arguments.snapshots_checked
+    on_start = lambda: call.audit("begin erasing file", path=path, snapshots_checked=is_checked)
+    erasure = await call.node.erasure.erase_file(path, on_start, snapshots_checked=is_checked)
     call.audit("end erasing file", path=path, is_complete=erasure.is_complete)
     return erasure
 
@@ -48,5 +59,5 @@ async def erase_file(call: Call, arguments: FilePath) -> Erasure:
 ROUTES: Final = {
     "erase/key": Route(Right.ADMIN, TopicKey, erase_key),
     "erase/find": Route(Right.ADMIN, FilePath, find_in_trash),
-    "erase/file": Route(Right.ADMIN, FilePath, erase_file),
+    "erase/file": Route(Right.ADMIN, FileErasure, erase_file),
 }
