@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, CommandGroup, JsonOption, command_group
+from loggos.host.signals import stop_signals
 
 if TYPE_CHECKING:
     from loggos.app.backup.manifest import Manifest
@@ -101,6 +103,13 @@ def working() -> Iterator[_ProgressDisplay]:
         display.clear()
 
 
+def _unwind_on_stop_signals() -> None:
+    """Make SIGTERM and SIGHUP end the command by an exception, as Ctrl-C does, so that it releases its lock and its lease."""
+    for number in stop_signals():
+        if number != signal.SIGINT:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
+
+
 def _summary(manifest: Manifest) -> dict[str, Any]:
     return {
         "name": manifest.name,
@@ -135,6 +144,7 @@ def create(
 
     repository = Repository(url)
     session = BackupSession(admin_client(profile, console, secrets, cluster))
+    _unwind_on_stop_signals()
     with working() as progress:
         manifest, read_bytes, stored_bytes = take_backup(session, repository, progress, is_full=full)
     if as_json:
@@ -220,6 +230,7 @@ def prune(
     from loggos.app.backup import verify_and_prune
     from loggos.app.backup.repository import Repository
 
+    _unwind_on_stop_signals()
     with working():
         pruned = verify_and_prune.prune(Repository(url), keep, is_dry_run=dry_run)
     if as_json:

@@ -72,12 +72,13 @@ def init_from_backup(
 ) -> NoReturn:
     """Found a cluster with the contents of a backup, or of the newest one if `backup` is "". Otherwise like `init`."""
     from loggos.app.backup.repository import Repository
-    from loggos.app.backup.restore import Restore
+    from loggos.app.backup.restore import Restore, check_empty
     from loggos.cli.backup import working
 
     if start.install:
         systemd.check_installable(files, start.units)
-    if files.is_configured and (files.data / identity.PATH).exists():
+    has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
+    if files.is_configured and has_node:
         restored = files.read(_RESTORE_DONE)
         if restored is None or backup not in ("", restored):
             hint = "omit --restore to start that node, or name an empty --data and --config-dir"
@@ -88,6 +89,7 @@ def init_from_backup(
         hint = f"omit --restore to let the node rejoin it, or delete {files.directory} to start another from the backup"
         raise ConfigError(f"this machine belongs to an existing cluster: {hint}")
     else:
+        check_empty(files.data)  # also before the check of the backup, which takes long
         repository = Repository(url)
         with working() as progress:
             manifest = repository.manifest(backup)
@@ -97,8 +99,7 @@ def init_from_backup(
                 config = update_config(files, machine, cluster)
             else:
                 config = prepare_founder(files, machine, cluster or manifest.cluster)
-            restore.write(config)
-        files.write(_RESTORE_DONE, manifest.name)
+            restore.write(config, lambda: files.write(_RESTORE_DONE, manifest.name))
         warn(f"restored backup {manifest.name}")
     # A fresh process has no URL with credentials among its arguments, and no thread of fsspec that would make forking unsafe.
     flags = ["--install"] * start.install + ["--json"] * start.as_json + [f"--unit-dir={start.units}"] * bool(start.units)

@@ -36,6 +36,7 @@ from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_
 from loggos.cli.ports import assign_ports, with_free_service_ports
 from loggos.host.signals import stop_signals
 from loggos.node.config import NodeConfig, Ports, SecurityConfig, is_host
+from loggos.storage.identity import check_no_unfinished_restore
 
 Notify = Callable[[str], None]
 RunNode = Callable[[NodeConfig, int, int], int]
@@ -192,6 +193,8 @@ class ClusterSupervisor:
         """Create the data directory and fork all nodes."""
         if (self.data / SECRETS).is_dir() and not self.options.secure:
             raise ConfigError(f"the cluster in {self.data} is secured: add --secure, or name another directory with --data")
+        # Before the other nodes write to their directories, which the repeated restore would refuse.
+        check_no_unfinished_restore([path.name for path in self.data.glob("node*/*")])
         make_data_directory(self.data)
         if self.options.secure:
             from loggos.cli.local_security import create_secrets

@@ -19,7 +19,7 @@ incarnation (safety rule 6).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -35,6 +35,7 @@ from loggos.storage.recovery import JournalRecovery
 
 PATH: Final = "identity.json"
 RECOVERED: Final = "recovered"  # a staging directory whose contents are about to replace this one's (node/disaster_recovery.py)
+RESTORING: Final = "unfinished-restore"  # exists until a restore has filled this directory (app/backup/restore.py)
 DAMAGED: Final = "damaged"
 FORMAT_VERSION: Final = 2
 _CHECKSUM: Final = b'"checksum":'  # the last key in every format, so that corruption can be distinguished from a newer format
@@ -107,6 +108,7 @@ async def _read(disk: Disk) -> Identity | None:
     names = await disk.list("")
     if RECOVERED in names and PATH in await disk.list(RECOVERED):
         raise ConfigError("`loggos recover` was interrupted in the data directory: run it again")
+    check_no_unfinished_restore(names)
     if PATH not in names:
         for directory, suffix in ((journal.DIRECTORY, ".log"), (snapshots.DIRECTORY, ".snap")):
             inside = await disk.list(directory) if directory in names else []
@@ -118,6 +120,12 @@ async def _read(disk: Disk) -> Identity | None:
                 )
         return None
     return _decode(await file_io.read_whole(disk, PATH))
+
+
+def check_no_unfinished_restore(names: Collection[str]) -> None:
+    """Raise ConfigError if these entries of a data directory show an unfinished restore. A node would start without its data."""
+    if RESTORING in names:
+        raise ConfigError("a restore into the data directory has not finished: run it again, or empty the directory")
 
 
 async def _copy_in_journal(disk: Disk) -> Identity | None:

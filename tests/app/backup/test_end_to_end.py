@@ -22,11 +22,17 @@ from kazoo.exceptions import NoAuthError
 from kazoo.security import make_digest_acl
 from msgspec.structs import replace
 
+from loggos import connect
+from loggos.app.backup.repository import Repository
 from loggos.app.ports import KAFKA
 from loggos.base.users import process_user
 from loggos.client.admin_api import AdminClient
 from loggos.security.grants import Operation, ResourceType
 from loggos.security.profile import load_profile
+from loggos.streams.transactions.commands import AddToTxn, EndTxn, InitProducer
+from loggos.streams.transactions.table_rows import ProducerIdentity
+from tests.app.backup.simulated import simulated
+from tests.app.erasure.test_simulated import batch_of
 from tests.cli.kit import LOGGOS, environment, error_line, loggos, loggos_json
 from tests.members.machines import Machine
 from tests.reserved_ports import reserved_base
@@ -59,6 +65,12 @@ def zookeeper(cluster):
             yield client
         finally:
             client.stop()
+
+
+def lock_token(cluster):
+    """Take the lock, and return its fencing token."""
+    with connect(cluster.zookeeper) as client, client.lock("/locks/one") as held:
+        return held.token
 
 
 def webhdfs(cluster, method, path, op, data=None, **parameters):
@@ -160,7 +172,7 @@ def fill(cluster):
 
 @pytest.fixture(scope="module")
 def backed_up(tmp_path_factory):
-    """Two backups of a cluster of three nodes. During the second, transactions commit and one stays open."""
+    """Two backups of a cluster of three nodes. During the second, transactions commit, one stays open, and a lock is held."""
     root = tmp_path_factory.mktemp("backup")
     url = str(root / "repository")
     committed = []
@@ -172,17 +184,17 @@ def backed_up(tmp_path_factory):
         client.create("/lock", ephemeral=True)
         undecided = transactional(cluster, "undecided")
         write_to_all(undecided, b"undecided")
-        with transactional_load(cluster, committed):
+        with transactional_load(cluster, committed), connect(cluster.zookeeper) as holder, holder.lock("/locks/one"):
             acknowledged = len(committed)
             second = loggos_json("backup", url, "--cluster", cluster.nodes[1]["zookeeper"])
         undecided.commit_transaction(DEADLINE_S)
-        token = client.create("/after", include_data=True)[1].czxid
+        token = lock_token(cluster)
     return SimpleNamespace(url=url, first=first, second=second, acknowledged=acknowledged, token=token)
 
 
 def check_contents(cluster, backed_up):
     with zookeeper(cluster) as client:
-        assert sorted(client.get_children("/")) == ["private", "zookeeper"]
+        assert sorted(client.get_children("/")) == ["locks", "private", "zookeeper"]
         with pytest.raises(NoAuthError):
             client.get("/private")
         client.add_auth("digest", "ann:pw")
@@ -231,8 +243,7 @@ def wait_until_replicated(cluster):
 
 def fresh_ids(cluster):
     """A lock token, a file id and the id of a block, all issued by this call."""
-    with zookeeper(cluster) as client:
-        token = client.create("/token", include_data=True)[1].czxid
+    token = lock_token(cluster)
     webhdfs(cluster, "PUT", "/fresh", "CREATE", b"fresh")
     file = webhdfs(cluster, "GET", "/fresh", "GETFILESTATUS").json()["FileStatus"]["fileId"]
     blocks = [name for name in os.listdir(f"{cluster.data}/data/blocks") if name.isdecimal()]
@@ -258,6 +269,34 @@ def first_ids(backed_up, tmp_path_factory):
 
 def test_a_restore_onto_one_node_has_everything_and_reuses_no_lock_token(backed_up, first_ids):
     assert first_ids[0] > backed_up.token
+
+
+def test_a_transaction_in_any_state_is_restored_whole_or_not_at_all(tmp_path):
+    """The simulator holds a transaction in each state while it takes the backup, which load does only by chance."""
+    names = ["committed", "aborted", "half committed", "half aborted", "open", "committed during the backup"]
+    with simulated(3, tmp_path / "repository") as scene:
+        keys = [scene.create_topic(f"t{node}", (node,), retention_ms=-1) for node in (2, 3)]
+        for producer, name in enumerate(names, 1):
+            scene.propose(InitProducer(name, 600_000, producer))
+            scene.propose(AddToTxn(name, ProducerIdentity(producer, 0), tuple(keys)))
+            scene.sleep(0.2)
+            for key in keys:
+                scene.append(key, batch_of((b"key", name.encode()), producer=producer))
+        for producer, name in enumerate(names[:4], 1):
+            if name.startswith("half"):  # node 3 takes its marker for written, and so never writes it
+                scene.brokers[3].transactions._markers._in_flight[*keys[1], producer, 1] = None
+            scene.propose(EndTxn(name, ProducerIdentity(producer, 0), name.endswith("committed")))
+        scene.sleep(1)
+        scene.before("ReadCuts", lambda: scene.propose(EndTxn(names[-1], ProducerIdentity(len(names), 0), True)))
+        manifest = scene.backup().manifest
+        assert [len(scene.batches(manifest, topic)) - len(names) for topic in ("t2", "t3")] == [4, 2]  # markers
+    loggos("restore", str(tmp_path / "repository"), "--data", str(tmp_path / "restored"), "--nodes", "1")
+    with running(tmp_path / "restored", 1) as cluster:
+        for topic in ("t2", "t3"):
+            send(cluster, topic, [b"last"])  # a consumer reads it only once every transaction before it has its marker
+            values = lambda topic=topic: [value for _, _, value in records(cluster, topic)]
+            eventually(lambda values=values: b"last" in values())
+            assert values() == [b"committed", b"half committed", b"last"]
 
 
 @pytest.mark.full
@@ -317,6 +356,7 @@ def test_a_secured_cluster_keeps_its_users_and_gets_another_ca(tmp_path):
         loggos("backup", str(url), "--profile", old.admin_path)
     stored = b"".join(path.read_bytes() for path in url.rglob("*") if path.is_file())
     assert b"keeper" in stored and b"PRIVATE KEY" not in stored and keeper.secret.encode() not in stored
+    assert Repository(str(url)).manifest().is_enforced
     loggos("restore", str(url), "--data", str(tmp_path / "new"), "--nodes", "1")
     with secured_cluster(tmp_path / "new") as new:
         assert new.admin.ssl_context().get_ca_certs(True) != old.admin.ssl_context().get_ca_certs(True)

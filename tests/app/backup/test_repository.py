@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import time
 import tracemalloc
+from typing import ClassVar
 
 import fsspec
 import pytest
@@ -14,14 +16,14 @@ from msgspec.structs import replace
 from loggos.app.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry, Piece
 from loggos.app.backup.messages import CHUNK_LENGTH, BackupError
 from loggos.app.backup.repository import (
+    LOCK_REFRESH_S,
     LOCK_STALE_S,
-    LOCK_VALID_S,
     Repository,
     RepositoryLock,
     object_path,
     without_credentials,
 )
-from loggos.app.backup.restore import STAGING, Restore
+from loggos.app.backup.restore import Restore
 from loggos.app.backup.session import SourceError
 from loggos.app.backup.take_backup import check_batches
 from loggos.app.backup.verify_and_prune import Verifier, prune
@@ -29,11 +31,15 @@ from loggos.app.recovery import offline_registry
 from loggos.app.saved_members_store import record_store
 from loggos.base.errors import ConfigError
 from loggos.base.ids import Slot, Stamps
+from loggos.files.state_machine import FILES
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
 from loggos.node.config import NodeConfig, SecurityConfig
 from loggos.node.disaster_recovery import read_state
 from loggos.node.membership.saved_members import MemberRecord
+from loggos.node.startup import check_data_directory
+from loggos.security.state_machine import USERS
+from loggos.storage.identity import RESTORING
 from loggos.streams.backup import PartitionCut
 from loggos.streams.log.store import PartitionStore
 from loggos.streams.state_machine import STREAMS
@@ -106,14 +112,62 @@ def test_a_lock_excludes_the_other_kind_until_its_holder_has_given_up(repository
     with RepositoryLock(repository, "prune"), pytest.raises(BackupError, match="a prune is running"):
         RepositoryLock(repository, "backup").__enter__()
     with RepositoryLock(repository, "backup") as stalled, RepositoryLock(repository, "backup"):
-        now_s[0] += LOCK_VALID_S + 1
+        now_s[0] += LOCK_STALE_S - 1
         with pytest.raises(BackupError, match="a backup is running"):
             prune(repository, 1)
         now_s[0] += LOCK_STALE_S
         prune(repository, 1)
-        with pytest.raises(BackupError, match="no progress"):
+        with pytest.raises(BackupError, match="was deleted"):
             stalled.refresh()
     assert not repository.entries("locks")
+
+
+def test_a_lock_that_is_refreshed_lasts_and_keeps_two_files(repository):
+    add_backup(repository, NAMES[0])
+    now_s = [1_000_000]
+    repository.clock = lambda: now_s[0]
+    with RepositoryLock(repository, "backup") as lock:
+        for step_s in (LOCK_REFRESH_S + 1, 2 * LOCK_STALE_S, -10 * LOCK_STALE_S):
+            now_s[0] += step_s
+            lock.refresh()
+            assert len(repository.entries("locks")) == 2
+            with pytest.raises(BackupError, match="a backup is running"):
+                prune(repository, 1)
+    assert not repository.entries("locks")
+
+
+class FullStore(MemoryFileSystem):
+    """Has no space for a single byte."""
+
+    @classmethod
+    def _strip_protocol(cls, path):
+        return super()._strip_protocol(path.removeprefix("full://"))
+
+    def pipe_file(self, path, value, **options):
+        if value:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        super().pipe_file(path, value, **options)
+
+
+def test_a_prune_frees_a_full_disk_and_a_dry_run_needs_no_lock(tmp_path):
+    """In restic/restic#1153 and #3464, a prune and even its dry run failed because they could not write a lock."""
+    repository = Repository(f"memory://{tmp_path}")
+    add_backup(repository, NAMES[0], b"old")
+    add_backup(repository, NAMES[1], b"recent")
+    with RepositoryLock(repository, "backup"):
+        assert prune(repository, 1, is_dry_run=True).freed_bytes == len(b"old")
+    fsspec.register_implementation("full", FullStore, clobber=True)
+    full = Repository(f"full://{tmp_path}")
+    with pytest.raises(BackupError, match="No space left"):
+        store(full, b"more")
+    assert prune(full, 1).freed_bytes == len(b"old")
+
+
+def test_verify_does_not_report_a_backup_that_is_pruned_meanwhile(repository):
+    add_backup(repository, NAMES[0], b"old", b"older")
+    add_backup(repository, NAMES[1], b"recent")
+    assert Verifier(repository, lambda *progress: prune(repository, 1)).check(NAMES[:2]) == {NAMES[1]: []}
+    assert "does not exist" in Verifier(repository).check(NAMES[:1])[NAMES[0]][0]
 
 
 @pytest.mark.parametrize("folder", ["objects/moved", "objects/copy/objects"])
@@ -151,6 +205,39 @@ def test_any_error_of_a_store_is_one_line_without_credentials():
         Repository("refusing://bucket").names()
     with pytest.raises(ConfigError, match="no session"):
         Repository("refusing://unreachable")
+
+
+class BucketStore(MemoryFileSystem):
+    """Like s3fs, it takes all that precedes the first slash for the bucket, and `makedirs` would create that."""
+
+    protocol = ("s3", "bucket")
+    made: ClassVar[list[str]] = []
+
+    def makedirs(self, path, exist_ok=False):
+        self.made.append(path)
+
+    def pipe_file(self, path, value, **options):
+        raise FileNotFoundError(f'no bucket "{path.split("/")[2]}"? See https://host/path?Signature=secret for more')
+
+
+def test_a_bucket_is_never_created_and_a_password_in_its_name_is_not_shown():
+    """In restic/restic#2241, the password in a repository's URL was printed."""
+    fsspec.register_implementation("bucket", BucketStore, clobber=True)
+    with pytest.raises(BackupError, match=r'in bucket://b/x: no bucket "key:\*\*\*@b"\? See https://host/path for more$'):
+        Repository("bucket://key:secret@b/x").write("locks/lock", b"")
+    assert not BucketStore.made
+
+
+@pytest.mark.parametrize("password", ["sec/ret", "/secret", "12/secret", "sec?ret", "sec#ret", "sec::ret", "sec@r/et"])
+def test_a_password_that_would_be_parsed_as_a_host_or_a_path_is_refused(password):
+    with pytest.raises(ConfigError, match=r"^the URL of the backup seems to have a password"):
+        Repository(f"memory://key:{password}@bucket/loggos")
+
+
+@pytest.mark.parametrize("url", ["s3:bucket/loggos", "s3:/bucket", "ann@host:/backups"])
+def test_a_mistyped_url_is_not_taken_for_a_local_folder(url):
+    with pytest.raises(ConfigError, match="lacks //"):
+        Repository(url)
 
 
 def test_a_location_has_no_credentials():
@@ -199,20 +286,23 @@ def restore(repository, manifest, config):
     work.write(config)
 
 
-def restored_topics(data):
+def restored_state(data):
     async def read():
         env = HostEnvironment(data)
         registry = offline_registry()
         await read_state(env.disk, registry)
         await env.close()
-        return registry.machines[STREAMS].topics
+        return registry
 
     return run(read)
 
 
+def restored_topics(data):
+    return restored_state(data).machines[STREAMS].topics
+
+
 def test_a_compacted_partition_keeps_its_offsets_across_segments(tmp_path):
     repository = Repository(str(tmp_path / "backups"))
-    (tmp_path / "data" / STAGING / "data").mkdir(parents=True)  # from an interrupted restore
     restore(repository, backup_of_topic(repository, [3, 4, 9, 20]), node(tmp_path / "data"))
 
     async def opened():
@@ -226,14 +316,64 @@ def test_a_compacted_partition_keeps_its_offsets_across_segments(tmp_path):
     assert (log.start, log.end, [segment.base for segment in log.segments]) == (2, 21, [2, 5, 10])
 
 
-def test_two_restores_of_one_backup_issue_different_producer_ids(tmp_path):
+def test_two_restores_of_one_backup_issue_different_lock_tokens_and_ids(tmp_path):
     repository = Repository(str(tmp_path / "backups"))
     manifest = backup_of_topic(repository, [2])
-    first_ids = []
+    counters = []
     for name in "ab":
         restore(repository, manifest, node(tmp_path / name))
-        first_ids.append(restored_topics(tmp_path / name).counters["producers"].value)
-    assert 0 < first_ids[0] < first_ids[1]
+        state = restored_state(tmp_path / name)
+        counters.append((state.index, state.machines[FILES].ids.last, state.machines[STREAMS].topics.counters["producers"].value))
+    assert all(manifest.index < first < second for first, second in zip(*counters, strict=True))
+
+
+@pytest.mark.parametrize("moved", [0, 1, 2, 3])
+def test_no_node_starts_from_an_interrupted_restore_and_running_it_again_completes_it(tmp_path, moved):
+    """In gardener/etcd-backup-restore#58, etcd started from a restore that had failed half way."""
+    repository = Repository(str(tmp_path / "backups"))
+    manifest = backup_of_topic(repository, [2])
+    data = tmp_path / "node1"
+    work = Restore(repository, manifest)
+    work.load()
+    with pytest.raises(ZeroDivisionError):
+        work.write(node(data), lambda: 1 / 0)
+    for name in ["snapshots", "data", "identity.json"][moved:]:
+        (data / name).rename(data / RESTORING / name)
+    (data / "lost+found").mkdir()
+
+    async def start():
+        env = HostEnvironment(data)
+        try:
+            await check_data_directory(node(data), env.disk)
+        finally:
+            await env.close()
+
+    with pytest.raises(ConfigError, match="has not finished: run it again"):
+        run(start)
+    restore(repository, manifest, node(data))
+    run(start)
+    assert sorted(path.name for path in data.iterdir()) == ["data", "identity.json", "lost+found", "snapshots"]
+    assert restored_topics(data).named("t")
+    with pytest.raises(ConfigError, match="is not empty"):
+        restore(repository, manifest, node(data))
+
+
+def test_a_restore_never_deletes_the_data_of_a_node_that_has_run(tmp_path):
+    repository = Repository(str(tmp_path / "backups"))
+    for name in (RESTORING, "journal", "data"):
+        (tmp_path / "node" / name).mkdir(parents=True)
+    with pytest.raises(ConfigError, match="it contains journal"):
+        restore(repository, backup_of_topic(repository, [2]), node(tmp_path / "node"))
+    assert (tmp_path / "node" / "data").exists()
+
+
+@pytest.mark.parametrize("is_enforced", [False, True])
+def test_a_cluster_that_enforced_security_does_so_on_all_nodes_after_a_restore(tmp_path, is_enforced):
+    repository = Repository(str(tmp_path / "backups"))
+    manifest = replace(backup_of_topic(repository, [2]), is_secured=True, is_enforced=is_enforced)
+    security = SecurityConfig("enforced" if is_enforced else "mixed", str(tmp_path / "s"))
+    restore(repository, manifest, node(tmp_path / "data", security=security))
+    assert restored_state(tmp_path / "data").machines[USERS].is_enforced == is_enforced
 
 
 @pytest.mark.parametrize(("voters", "replicas"), [((1,), 1), ((1, 2), 2), ((1, 2, 3, 4, 5), 3)])
@@ -283,6 +423,7 @@ def test_a_restore_that_cannot_succeed_touches_nothing(tmp_path):
     cases = {
         "does not list": (replace(manifest, partitions=[]), config),
         "would admit everyone": (replace(manifest, is_secured=True), config),
+        'to "enforced"': (replace(manifest, is_enforced=True), replace(config, security=SecurityConfig("mixed", "secrets"))),
         "set the clock": (replace(manifest, wall_ms=int(time.time() + 3_600) * 1000), config),
         "does not serve": (manifest, replace(config, services={})),
         "not a voter": (manifest, replace(config, id=2, learners={"2": "127.0.0.1:2"})),

@@ -203,12 +203,57 @@ def test_a_prune_waits_for_a_running_backup_and_a_full_backup_repairs_damage(one
     assert Verifier(one.repository).check([first.name, second.name]) == {first.name: [], second.name: []}
 
 
-def test_the_folder_of_another_cluster_with_the_same_name_is_refused(one):
+@pytest.mark.parametrize("is_copy", [False, True], ids=["unrelated", "a restored copy"])
+def test_a_folder_whose_newest_backup_is_of_another_cluster_with_the_same_name_is_refused(one, is_copy):
+    """In k3s-io/k3s#9866, the retention of one server deleted the snapshots that others had written to the same folder."""
     own = one.backup().manifest
-    one.repository.write_manifest(replace(own, name="20200101T000000.000Z-00000000"))
-    one.repository.remove(f"backups/{own.name}.json")
-    with pytest.raises(BackupError, match="no record of the backups"):
+    one.repository.write_manifest(replace(own, name="20240101T000000.000Z-00000000"))
+    if not is_copy:
+        one.repository.remove(f"backups/{own.name}.json")
+    objects = one.repository.object_sizes()
+    with pytest.raises(BackupError, match="no record of 20240101T"):
         one.backup()
+    assert one.repository.object_sizes() == objects  # nothing of this cluster is left in the other's folder
     one.backup(is_full=True)
+    assert one.backup().manifest.name == one.repository.names()[-1]
+
+
+def test_a_backup_with_a_clock_that_was_ahead_does_not_stay_the_newest(one):
+    """In restic/restic#21956, a snapshot with a date in the future counted as the latest."""
+    clock = one.cluster.hosts[0].clock
+    clock.jump(10**10)
+    ahead = one.backup().manifest.name
+    clock.jump(-(10**10))
+    later = one.backup().manifest.name
+    assert prune(one.repository, 1)[:2] == ([later], [ahead])
+
+
+def test_a_backup_whose_lock_was_deleted_for_a_prune_does_not_complete(one):
+    """In restic/restic#2452 and #3182, `unlock` let a prune run beside another command."""
+    first = one.backup().manifest.name
+    one.files("PUT", "/file", "CREATE", CONTENT)
+
+    def unlock_and_prune():
+        for name in one.repository.entries("locks"):
+            one.repository.remove(f"locks/{name}")
+        assert prune(one.repository, 1).freed_bytes
+
+    one.before("ReadBlock", unlock_and_prune)
+    with pytest.raises(BackupError, match="lock of this backup was deleted"):
+        one.backup()
+    assert Verifier(one.repository).check(one.repository.names()) == {first: []}
+
+
+def test_two_backups_at_once_are_both_intact(one):
+    """In velero-io/velero#7625, the end of one backup deleted what a second one still needed."""
+    one.files("PUT", "/file", "CREATE", CONTENT)
+
+    def delete_and_back_up():
+        one.files("DELETE", "/file", "DELETE")
+        assert not one.backup().manifest.blocks
+        one.sleep(CLEANUP_S)
+
+    one.before("ReadBlock", delete_and_back_up)
+    assert CONTENT[:1000] in one.stored(one.backup().manifest.blocks[0].pieces)
     one.backup()
-    assert len(one.repository.names()) == 3
+    assert list(Verifier(one.repository).check(one.repository.names()).values()) == [[], [], []]

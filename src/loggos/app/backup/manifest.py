@@ -62,7 +62,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """The table of contents of one backup, which refers to all of its data.
 
     The backup shows the cluster named `cluster` as of the log entry `index`, which was written at `wall_ms`. `release` is the
-    version of Loggos that took it. `state` refers to a snapshot of all replicated state machines.
+    version of Loggos that took it. `state` refers to a snapshot of all replicated state machines. `is_secured` means that the
+    cluster had TLS and users, and `is_enforced` that it admitted no client without them.
     """
 
     name: str
@@ -74,6 +75,7 @@ class Manifest(msgspec.Struct, frozen=True):
     state: list[Piece]
     partitions: list[PartitionEntry]
     blocks: list[BlockEntry]
+    is_enforced: bool = False
 
     def pieces(self) -> Iterator[Piece]:
         """Yield a reference (SHA-256 and size) to each stored piece of the backup's metadata snapshot, partitions and blocks."""

@@ -40,6 +40,7 @@ class Begun(msgspec.Struct, frozen=True):
 
     `node` has saved the snapshot of the cluster's metadata. `consoles` has the HTTP address of each node that serves partitions
     or blocks. `leaders` are the nodes that lead any partition, and `offline` names some of the partitions without a leader.
+    `history` has the names of the cluster's recent backups.
     """
 
     name: str
@@ -48,6 +49,8 @@ class Begun(msgspec.Struct, frozen=True):
     index: int
     wall_ms: int
     is_secured: bool
+    is_enforced: bool
+    history: list[str]
     state_pieces: int
     consoles: dict[int, str]
     partitions: int

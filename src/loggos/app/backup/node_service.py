@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
 from itertools import chain, islice
 from typing import Any, Final, cast
 
@@ -36,6 +36,7 @@ from loggos.streams.state_machine import STREAMS, StreamsMachine
 
 DATA_TIMEOUT_S: Final = 20.0  # below the timeout of the client's call, so that the client learns the reason
 OFFLINE_NAMED_MAX: Final = 10
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(slots=True)
@@ -100,16 +101,16 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
-    async def begin(self, location: str) -> Begun:
+    async def begin(self, location: str, after: str = "") -> Begun:
         """Begin a backup to `location`: pause deletions in the cluster, and save a snapshot of its metadata on this node.
 
-        Return the backup's name and the nodes to read from. Raises NotReadyError if the client should try again, for example
-        because the node has started a snapshot of its own.
+        Return the backup's name, which sorts after `after`, and the nodes to read from. Raises NotReadyError if the client should
+        try again, for example because the node has started a snapshot of its own.
         """
         if self._starting is not None:
             raise NotReadyError("this node is beginning another backup")
         env = self._context.env
-        name = _backup_name(env.clock.wall_ms(), env.entropy.token(4))
+        name = _backup_name(env.clock.wall_ms(), env.entropy.token(4), after)
         command = BeginBackup(name, location)
         copy = self._starting = _StateCopy(name, command.encoded())
         try:
@@ -168,6 +169,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
             index=registry.index,
             wall_ms=registry.stamps.wall_ms,
             is_secured=self._context.access.is_enabled,
+            is_enforced=self._context.access.is_enforced,
+            history=[row.name for row in self.machine.backups],
             state_pieces=0,
             consoles={each.node: address.at for each in live for address in each.addresses if address.protocol == CONSOLE},
             partitions=len(topics.partitions),
@@ -274,6 +277,16 @@ class _Exchange(asyncio.BufferedProtocol):
             self.response.set_result((kind, bytes(body)))
 
 
-def _backup_name(wall_ms: int, token: bytes) -> str:
-    """Return a unique name for a backup that begins at this time. Names sort by time."""
-    return f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(wall_ms // 1000))}.{wall_ms % 1000:03d}Z-{token.hex()}"
+def _backup_name(wall_ms: int, token: bytes, after: str) -> str:
+    """Return a unique name for a backup that begins at this time. It sorts after the name `after`, which may be empty.
+
+    Otherwise a backup that was taken with a clock that was ahead would count as the newest, and a prune would delete later ones.
+    """
+    began = _EPOCH + timedelta(milliseconds=wall_ms)
+    if after:
+        try:
+            earlier = datetime.strptime(after.partition("-")[0], "%Y%m%dT%H%M%S.%f%z").astimezone(UTC)
+            began = max(began, earlier + timedelta(milliseconds=1))
+        except (ValueError, OverflowError):
+            raise CommandRejectedError(f"no backup can follow {after[:40]!r}: delete that file from backups/") from None
+    return f"{began:%Y%m%dT%H%M%S}.{began.microsecond // 1000:03d}Z-{token.hex()}"

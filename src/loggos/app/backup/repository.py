@@ -2,10 +2,11 @@
 
     backups/NAME.json      the manifest of one backup
     objects/AB/SHA256      a piece of data, which any number of backups may share; AB are the first two digits of its name
-    locks/KIND-ID          exists while a backup or a prune runs, and holds the time at which that was last known
+    locks/KIND-TIME-ID     exists while a backup or a prune runs; it is empty, so that a prune works on a full disk
 
 A backup relies on objects that no manifest lists yet, so backups and prunes exclude each other. Each writes its own lock before
-it looks for those of the other kind. That needs no atomic operation, only a store whose listings show completed writes.
+it looks for those of the other kind. That needs no atomic operation, only a store whose listings show completed writes. An
+abandoned lock is deleted, never just ignored. So a holder whose files still exist has been alone, whatever the clocks show.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Literal
+from urllib.parse import unquote
 
 from fsspec.core import url_to_fs
 from fsspec.implementations.local import LocalFileSystem
@@ -29,11 +31,13 @@ from loggos.base.errors import ConfigError
 from loggos.security.private_files import write_private
 
 LOCK_REFRESH_S: Final = 60
-LOCK_VALID_S: Final = 10 * 60  # the holder of a lock gives up if it could not refresh the lock for this long
-LOCK_STALE_S: Final = 2 * LOCK_VALID_S  # others then ignore the lock; the difference allows for clocks that disagree
+LOCK_STALE_S: Final = 20 * 60  # others delete a lock that has not been refreshed for this long
+_LOCK: Final = re.compile(r"(backup|prune)-([0-9]+)-[0-9a-f]{16}")
 _MANIFEST: Final = re.compile(r"(\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8})\.json")
 _OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\1[0-9a-f]{62}")
 _UNFINISHED_OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\.\1[0-9a-f]{62}\.\w+")  # left by an interrupted local write
+_PASSWORD: Final = re.compile(r"://[^/:\[]*:(.+)@", re.DOTALL)
+_BUCKET_PROTOCOLS: Final = frozenset({"s3", "gs", "gcs", "abfs", "az", "oss"})
 
 LockKind = Literal["backup", "prune"]
 
@@ -43,6 +47,19 @@ def without_credentials(url: str) -> str:
     return re.sub(r"://[^/]*@", "://", url).partition("?")[0]
 
 
+def _check_url(url: str, password: str) -> None:
+    """Raise ConfigError if fsspec would mistake a URL for a folder, or a part of its `password` for a host or a path."""
+    if not url:
+        raise ConfigError("the URL of the backup is empty: name a folder, or a URL such as s3://bucket/loggos")
+    if re.search(r"[/?#]|::", password):
+        raise ConfigError(
+            "the URL of the backup seems to have a password with / ? # or :: in it, which a URL cannot hold: put the password "
+            "in the environment, such as AWS_SECRET_ACCESS_KEY or FSSPEC_SFTP_PASSWORD"
+        )
+    if re.match(r"(?!file:)[^/:]+:(?!//|:)", url):
+        raise ConfigError("the URL of the backup lacks // after its first colon: write s3://bucket/path, or ./NAME for a folder")
+
+
 class Repository:
     """Reads and writes the files of a backup repository. Its methods raise BackupError if the store fails.
 
@@ -50,16 +67,19 @@ class Repository:
     """
 
     def __init__(self, url: str, clock: Callable[[], float] = time.time) -> None:
-        if not url:
-            raise ConfigError("the URL of the backup is empty: name a folder, or a URL such as s3://bucket/loggos")
+        self._password = found[1] if (found := _PASSWORD.search(url)) else ""
+        _check_url(url, self._password)
         try:
             self._fs, root = url_to_fs(url)
         except Exception as error:
-            raise ConfigError(f"cannot use {without_credentials(url)}: {_reason(error)}") from None
+            raise ConfigError(f"cannot use {without_credentials(url)}: {self._reason(error)}") from None
         self._root: str = root.rstrip("/")
         self._is_local = isinstance(self._fs, LocalFileSystem)
+        protocols = [self._fs.protocol] if isinstance(self._fs.protocol, str) else self._fs.protocol
+        # An object store needs no directories, and `makedirs` would create a mistyped bucket, without any encryption or policy.
+        self._has_directories = _BUCKET_PROTOCOLS.isdisjoint(protocols)
         self._directories: set[str] = set()  # those that are known to exist
-        self.location = self._root if self._is_local else without_credentials(url)
+        self.location = self._root if self._is_local else without_credentials(url).rstrip("/")
         self.clock = clock
 
     # --- manifests --------------------------------------------------------------------------------------------------------------
@@ -145,7 +165,7 @@ class Repository:
                 self._fs.pipe_file(f"{self._root}/{path}", data)
 
     def _make_directory(self, directory: str) -> None:
-        if directory in self._directories:
+        if directory in self._directories or not self._has_directories:
             return
         self._fs.makedirs(f"{self._root}/{directory}", exist_ok=True)
         if self._is_local:
@@ -163,20 +183,29 @@ class Repository:
         try:
             yield
         except Exception as error:
-            raise BackupError(f"cannot {action} {path} in {self.location}: {_reason(error)}") from None
+            raise BackupError(f"cannot {action} {path} in {self.location}: {self._reason(error)}") from None
+
+    def _reason(self, error: Exception) -> str:
+        """Return an error of a store as one line without credentials. Each fsspec package raises its own kinds of errors."""
+        text = str(getattr(error, "strerror", None) or error) or type(error).__name__
+        for password in (self._password, unquote(self._password)) if self._password else ():
+            text = text.replace(password, "***")
+        return re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", " ".join(text.split()))
 
 
 class RepositoryLock:
     """A lock file in a backup repository, which keeps a backup and a prune (deletion of old backups) from running together.
 
-    Use it in `with`, and call `refresh` often, because a lock that is not refreshed expires.
+    Use it in `with`, and call `refresh` often, because others delete a lock that is not refreshed.
     """
 
     def __init__(self, repository: Repository, kind: LockKind) -> None:
         self._repository = repository
         self._kind = kind
-        self._path = f"locks/{kind}-{secrets.token_hex(8)}"
-        self._written_s = 0.0
+        self._other = "prune" if kind == "backup" else "backup"
+        self._id = secrets.token_hex(8)
+        self._names: list[str] = []  # of this lock's files, the oldest first
+        self._written_s = 0
 
     def __enter__(self) -> RepositoryLock:
         self._write()
@@ -189,49 +218,54 @@ class RepositoryLock:
 
     def __exit__(self, *error: object) -> None:
         with suppress(BackupError):  # the lock becomes stale by itself
-            self._repository.remove(self._path)
+            for name in self._names:
+                self._repository.remove(f"locks/{name}")
+
+    def _others(self) -> dict[str, int]:
+        """Return the names of the lock files of the other kind, each with the time at which it was written."""
+        matches = map(_LOCK.fullmatch, self._repository.entries("locks"))
+        return {match[0]: int(match[2]) for match in matches if match and match[1] == self._other}
 
     def _check_others(self) -> None:
         repository = self._repository
-        other = "prune" if self._kind == "backup" else "backup"
-        for path in [f"locks/{name}" for name in repository.entries("locks") if name.startswith(f"{other}-")]:
-            written = repository.read(path)
-            if written is None:
-                continue
-            is_stale = written.isdigit() and repository.clock() - int(written) > LOCK_STALE_S
-            if not is_stale:
-                raise BackupError(
-                    f"a {other} is running in {repository.location}: try again when it has ended. If it was killed, wait for "
-                    f"{LOCK_STALE_S // 60} minutes, or delete {path} there"
-                )
-            repository.remove(path)
+        others = self._others()
+        if others and repository.clock() - max(others.values()) > LOCK_STALE_S:
+            for name in others:
+                repository.remove(f"locks/{name}")
+            others = self._others()  # a holder may have refreshed its lock, and checked it, just before the deletion
+        if others:
+            raise BackupError(
+                f"a {self._other} is running in {repository.location}: try again when it has ended. If it was killed, wait for "
+                f"{LOCK_STALE_S // 60} minutes, or delete locks/{self._other}-* there"
+            )
 
     def _write(self) -> None:
-        now_s = self._repository.clock()
-        self._repository.write(self._path, b"%d" % now_s)
+        now_s = int(self._repository.clock())
+        name = f"{self._kind}-{now_s}-{self._id}"
+        self._repository.write(f"locks/{name}", b"")
+        self._names.append(name)
         self._written_s = now_s
 
-    def refresh(self) -> None:
-        """Rewrite the lock file if it is older than LOCK_REFRESH_S, so that other processes do not consider it abandoned.
+    def check(self) -> None:
+        """Raise BackupError if the lock has been deleted, because a backup and a prune may then have run together."""
+        if not set(self._names).issubset(self._repository.entries("locks")):
+            raise BackupError(
+                f"the lock of this {self._kind} was deleted, by hand or by a {self._other} that took it for abandoned: "
+                f"check the clocks of both machines, and run the {self._kind} again"
+            )
 
-        Raises BackupError if it was older than LOCK_VALID_S, because another process may have ignored it by then.
-        """
-        written_s = self._written_s
-        if self._repository.clock() - written_s > LOCK_REFRESH_S:
+    def refresh(self) -> None:
+        """Renew the lock if it is older than LOCK_REFRESH_S, so that others do not consider it abandoned. Raises like `check`."""
+        if abs(self._repository.clock() - self._written_s) > LOCK_REFRESH_S:
             self._write()
-            if self._repository.clock() - written_s > LOCK_VALID_S:
-                raise BackupError(f"the {self._kind} made no progress for {LOCK_VALID_S // 60} minutes: run it again")
+            self.check()
+            if len(self._names) > 2:  # a listing that runs during a replacement could miss both the old and the new file
+                self._repository.remove(f"locks/{self._names.pop(0)}")
 
 
 def object_path(sha256: str) -> str:
     """Return the path within a repository of the object with this SHA-256."""
     return f"objects/{sha256[:2]}/{sha256}"
-
-
-def _reason(error: Exception) -> str:
-    """Return an error of a store as one line without credentials. Each fsspec package raises its own kinds of errors."""
-    text = str(getattr(error, "strerror", None) or error) or type(error).__name__
-    return without_credentials(" ".join(text.split()))
 
 
 def _base_name(path: str) -> str:

@@ -2,7 +2,8 @@
 
 The result is like a directory after `loggos recover` (app/recovery.py): the other voters start empty, and copy the state and
 their replicas from this node. Nothing is written before the whole backup has been read and checked. The data is then assembled in
-a subdirectory and moved into place, so an interrupted restore can simply be run again.
+a subdirectory and moved into place. The restore is complete once that subdirectory is gone. Until then no node starts in the data
+directory, and another restore starts over.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final, cast
 
@@ -24,9 +25,10 @@ from loggos.app.backup.verify_and_prune import Progress, Verifier, no_progress
 from loggos.app.data_process import KIND, directory_id
 from loggos.app.recovery import end_sessions, fence_data_processes, offline_registry
 from loggos.app.saved_members_store import record_store
-from loggos.base.errors import ConfigError, InternalError, OutOfSpaceError
+from loggos.base.errors import ConfigError, InternalError, OutOfSpaceError, StorageError
 from loggos.base.ids import NO_NODE, Slot
 from loggos.base.recovery_floor import RecoveryFloor
+from loggos.base.state_machine import Command
 from loggos.coordination.commands import MACHINE_ID
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.files.disaster_recovery import recover_files
@@ -40,26 +42,26 @@ from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION, new_identity, write_recovered_state
 from loggos.node.membership.saved_members import founder_record
 from loggos.node.registrations.state_machine import MEMBERS, MembersStateMachine
-from loggos.security.state_machine import USERS, UsersStateMachine
+from loggos.security.state_machine import USERS, Enforce, UsersStateMachine
 from loggos.storage import identity as identities
 from loggos.storage import snapshots
-from loggos.storage.identity import Identity
+from loggos.storage.identity import RESTORING, Identity
 from loggos.streams.disaster_recovery import recover_topics, retire_transactional_producers
 from loggos.streams.log.store import DIRECTORY as PARTITIONS_FOLDER
 from loggos.streams.restore import abort_open_transactions, place_partitions, topic_settings, write_segments
 from loggos.streams.state_machine import STREAMS, StreamsMachine
 
-STAGING: Final = "restoring"
-_IGNORED: Final = (STAGING, "lost+found")  # what an empty data directory may contain
+_RESTORED: Final = (snapshots.DIRECTORY, KIND, identities.PATH)  # what a restore moves into the data directory
 
 
 def check_empty(data: Path) -> None:
     """Raise ConfigError unless the directory is missing, or holds nothing but the remains of an interrupted restore."""
     try:
-        found = sorted(set(os.listdir(data)).difference(_IGNORED)) if data.exists() else []
+        names = set(os.listdir(data)) if data.exists() else set()
     except OSError as error:
         raise ConfigError(f"cannot use the data directory {data}: {error.strerror}: choose another") from None
-    if found:
+    remains = (RESTORING, *_RESTORED) if RESTORING in names else ()
+    if found := sorted(names.difference(remains, ["lost+found"])):
         raise ConfigError(
             f"{data} is not empty (it contains {found[0]}): a restore overwrites nothing, so name an empty directory"
         )
@@ -76,12 +78,26 @@ def check_target(manifest: Manifest, config: NodeConfig) -> None:
             raise ConfigError(f"the backup has {section}, which this node does not serve: add a [{section}] section")
     if manifest.is_secured and not config.security.is_enabled:
         raise ConfigError("the backup is of a secured cluster, and this node would admit everyone: add a [security] section")
+    if manifest.is_enforced and config.security.mode != "enforced":
+        raise ConfigError('the backup is of a cluster that admitted no anonymous clients: set security.mode to "enforced"')
     if time.time() * 1000 < manifest.wall_ms:
         raise ConfigError("this machine's clock is behind the time of the backup, so lock tokens could repeat: set the clock")
     existing = next(path for path in (data, *data.parents) if path.exists())
-    free = shutil.disk_usage(existing).free + sum(path.stat().st_size for path in (data / STAGING).rglob("*"))
+    reclaimed = sum(path.stat().st_size for name in (RESTORING, *_RESTORED) for path in (data / name).rglob("*"))
+    free = shutil.disk_usage(existing).free + reclaimed
     if free < manifest.size:
         raise ConfigError(f"the backup needs {manifest.size:,} bytes, but {existing} has {free:,} free: use a larger disk")
+
+
+def _start_over(data: Path) -> None:
+    """Leave a data directory that has passed `check_empty` with nothing but an empty subdirectory for an unfinished restore."""
+    staging = data / RESTORING
+    staging.mkdir(mode=0o700, exist_ok=True)
+    for path in [*(data / name for name in _RESTORED), *staging.iterdir()]:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
 
 
 def _voters(config: NodeConfig) -> list[int]:
@@ -127,7 +143,7 @@ class Restore:
         if problems := Verifier(self._repository, self._progress).problems(self._manifest):
             more = f", and {len(problems) - 1} more objects are bad" if len(problems) > 1 else ""
             raise BackupError(
-                f"backup {name} is damaged: {problems[0]}{more}. Nothing was restored: find an intact backup with "
+                f"backup {name} cannot be restored: {problems[0]}{more}. Nothing was restored: find an intact backup with "
                 "`loggos backup verify`, and name it with --backup"
             )
         pieces = map(self._repository.read_piece, self._manifest.state)
@@ -136,6 +152,8 @@ class Restore:
         except InternalError as error:
             raise BackupError(f"cannot load backup {name}, which Loggos {self._manifest.release} has taken: {error}") from None
         self._end_activity()
+        if self._manifest.is_enforced:  # also on the nodes that start empty, whatever their configuration says
+            self._apply(USERS, Enforce())
         self._check_complete()
 
     def _end_activity(self) -> None:
@@ -150,11 +168,16 @@ class Restore:
         tokens = cast(UsersStateMachine, registry.machines[USERS]).join_tokens.table  # some may have been used since
         for table in (*members.tables, tokens):
             table.replace_contents(table.empty_copy())
-        abort = encode_run(STREAMS, NO_NODE, 0, abort_open_transactions(self._streams.transactions).encoded())
-        registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [abort]))
+        self._apply(STREAMS, abort_open_transactions(self._streams.transactions))
         backups = cast(BackupsStateMachine, registry.machines[BACKUPS])
         for name in backups.running():
             backups.backups.put(replace(backups.backups[name], expires_ms=0, is_complete=name == self._manifest.name))
+
+    def _apply(self, machine: int, command: Command) -> None:
+        """Apply a command to the state machine with this id, as if it were the next entry of the log."""
+        registry = self._registry
+        encoded = encode_run(machine, NO_NODE, 0, command.encoded())
+        registry.apply(Slot(registry.slot + 1), encode_batch(registry.stamps, [encoded]))
 
     def _check_complete(self) -> None:
         """Raise BackupError unless the backup contains every partition and block that its own metadata snapshot refers to."""
@@ -166,29 +189,34 @@ class Restore:
 
     # --- writing ----------------------------------------------------------------------------------------------------------------
 
-    def write(self, config: NodeConfig) -> None:
-        """Fill a node's data directory. Raises BackupError if that fails, and ConfigError if the node is not suitable."""
+    def write(self, config: NodeConfig, on_written: Callable[[], None] = lambda: None) -> None:
+        """Fill a node's data directory. Raises BackupError if that fails, and ConfigError if the node is not suitable.
+
+        `on_written` is called when all data is in place, just before the restore counts as complete.
+        """
         check_target(self._manifest, config)
         try:
-            run(lambda: self._write(config))
-        except (OSError, OutOfSpaceError) as error:
+            run(lambda: self._write(config, on_written))
+        except (OSError, OutOfSpaceError, StorageError) as error:
             raise BackupError(f"cannot write to {config.data}: {error}: fix that, and run the restore again") from None
 
-    async def _write(self, config: NodeConfig) -> None:
+    async def _write(self, config: NodeConfig, on_written: Callable[[], None]) -> None:
         data = Path(config.data)
         env = HostEnvironment(data)  # locks the directory
         try:
             check_empty(data)
-            staging = data / STAGING
-            shutil.rmtree(staging, ignore_errors=True)
+            _start_over(data)
+            await env.disk.sync_dir("")
+            staging = data / RESTORING
             directory = await self._write_data(staging / KIND, config.id)
             await self._write_state(staging, directory, config)
             _leave_former_cluster(config)
-            # A node rejects snapshots without an identity file, so it cannot start from a part of these.
-            for name in (snapshots.DIRECTORY, KIND, identities.PATH):
-                await env.disk.rename(f"{STAGING}/{name}", name)
-                await env.disk.sync_dir("")
+            for name in _RESTORED:
+                await env.disk.rename(f"{RESTORING}/{name}", name)
+            await env.disk.sync_dir("")
+            on_written()
             shutil.rmtree(staging)
+            await env.disk.sync_dir("")
         finally:
             await env.close()
 

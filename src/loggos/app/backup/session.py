@@ -61,24 +61,25 @@ class BackupSession:
             raise ConnectError("; ".join(errors) or "no console address is known: name one with --console")
         self._api = self._api.at(list(self._given.values()))
 
-    def begin(self, location: str) -> None:
+    def begin(self, location: str, after: str) -> None:
         """Begin a backup to `location`, and ask each partition's leader which offsets to copy.
 
-        While a partition has no leader, this starts over. Raises BackupError after the last attempt.
+        Its name will sort after the name `after`, which may be empty. While a partition has no leader, this starts over. Raises
+        BackupError after the last attempt.
         """
         for delay_s in (*RETRY_DELAYS_S, None):
             try:
-                self._begin_once(location)
+                self._begin_once(location, after)
                 return
             except (SourceError, ConnectError, OutcomeUnknown) as error:
                 if delay_s is None:
                     raise BackupError(f"cannot begin a backup: {error}") from None
                 self._sleep(delay_s)
 
-    def _begin_once(self, location: str) -> None:
+    def _begin_once(self, location: str, after: str) -> None:
         self._renewed_s = time.monotonic()
         begun = self.begun = msgspec.convert(
-            self._api.call("backup/begin", timeout_s=LEASE_MS / 1000, location=location), Begun, strict=False
+            self._api.call("backup/begin", timeout_s=LEASE_MS / 1000, location=location, after=after), Begun, strict=False
         )
         addresses = begun.consoles | self._given
         self._nodes = {node: self._api.at([address]) for node, address in addresses.items()}

@@ -1,7 +1,7 @@
 """Takes a backup: copies the replicated state, the partitions and the blocks into a repository, and writes the manifest last.
 
-A piece is stored only if the repository lacks it. It is not even read if the *base* has it: the newest backup that the cluster's
-own history lists, and which is therefore an earlier state of this very cluster.
+A piece is stored only if the repository lacks it. It is not even read if the *base* has it: the repository's newest backup.
+The cluster's own history must list the base, which is therefore an earlier state of this very cluster.
 
 - A block only grows, and its id is never reused. So the base's pieces of a block stay valid.
 - The base's pieces of a partition stay valid while their leader epochs match the log, and nothing was compacted since. Otherwise
@@ -14,7 +14,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import takewhile
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,18 +23,13 @@ from loggos.app.backup.manifest import BatchPiece, BlockEntry, Manifest, Partiti
 from loggos.app.backup.messages import PIECE_BYTES, VERSION, BackupError, ReadBatches, ReadBlock, state_chunks
 from loggos.app.backup.repository import Repository, RepositoryLock, object_path
 from loggos.app.backup.session import BackupSession, SourceError
-from loggos.app.backup.state_machine import BackupsStateMachine
 from loggos.app.backup.verify_and_prune import Progress, no_progress
-from loggos.base.state_machine import TableStateMachine
-from loggos.base.table import Record, Table
 from loggos.files.blocks.table_rows import Block
 from loggos.files.restore import stored_size
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
 from loggos.streams.backup import PartitionCut
 from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, check_crc
-
-Row = TypeVar("Row", bound=Record)
 
 
 class BackupResult(NamedTuple):
@@ -56,7 +51,7 @@ def take_backup(
     session.connect()
     with RepositoryLock(repository, "backup") as lock:
         writer = _BackupWriter(session, repository, lock, progress, is_full)
-        session.begin(repository.location)
+        session.begin(repository.location, writer.newest)
         is_complete = False
         try:
             manifest = writer.copy()
@@ -71,20 +66,23 @@ def take_backup(
 def _publish(manifest: Manifest, repository: Repository, lock: RepositoryLock) -> None:
     """Complete a backup by writing its manifest to the repository.
 
-    If `lock` has expired meanwhile, a concurrent prune may have deleted the backup's data. The manifest is then removed again,
+    If `lock` was deleted meanwhile, a concurrent prune may have deleted the backup's data. The manifest is then removed again,
     and BackupError is raised.
     """
-    lock.refresh()
+    lock.check()
     repository.write_manifest(manifest)
     try:
-        lock.refresh()
+        lock.check()
     except BackupError:
         repository.remove(f"backups/{manifest.name}.json")
         raise
 
 
 class _BackupWriter:
-    """A helper that copies one backup's metadata snapshot, partitions and blocks from the cluster into a backup repository."""
+    """A helper that copies one backup's metadata snapshot, partitions and blocks from the cluster into a backup repository.
+
+    `newest` is the name of the newest backup that the repository already has, or "".
+    """
 
     def __init__(
         self, session: BackupSession, repository: Repository, lock: RepositoryLock, progress: Progress, is_full: bool
@@ -95,8 +93,8 @@ class _BackupWriter:
         self._progress = progress
         self._is_full = is_full
         self._stored = {} if is_full else repository.object_sizes()
-        self._names = repository.names()
-        self._newest = self._readable(self._names[-1]) if self._names else None
+        self.newest = max(repository.names(), default="")
+        self._newest_manifest = self._readable(self.newest) if self.newest else None
         self.read_bytes = self.stored_bytes = self._done_bytes = self._total_bytes = 0
 
     def _readable(self, name: str) -> Manifest | None:
@@ -108,19 +106,9 @@ class _BackupWriter:
     def copy(self) -> Manifest:
         """Store everything that the backup needs, and return its manifest."""
         begun = self._session.begun
-        if self._newest is not None and self._newest.cluster != begun.cluster:
-            raise BackupError(
-                f"{self._repository.location} holds the backups of cluster {self._newest.cluster!r}, and this is cluster "
-                f"{begun.cluster!r}: give each cluster a folder of its own"
-            )
-        state, blocks, history = self._copy_state()
-        # Many clusters have the default name. A prune would delete the other cluster's backups in favor of this one's.
-        if self._names and history.isdisjoint(self._names) and not self._is_full:
-            raise BackupError(
-                f"this cluster has no record of the backups in {self._repository.location}: give each cluster a folder of its "
-                "own. If they are this cluster's, or a prune may delete them, add --full once"
-            )
-        base = self._base(history)
+        self._check_same_cluster()
+        state, blocks = self._copy_state()
+        base = None if self._is_full else self._newest_manifest
         base_partitions = {(entry.topic, entry.number): entry for entry in base.partitions} if base else {}
         base_blocks = {entry.id: entry.pieces for entry in base.blocks} if base else {}
         cuts = sorted(self._session.cuts, key=lambda cut: (cut.name, cut.number))
@@ -129,18 +117,34 @@ class _BackupWriter:
         copied = [self._copy_block(block, base_blocks.get(block.id, [])) for block in blocks]
         self._progress("copying", self._done_bytes, self._done_bytes)
         return Manifest(
-            begun.name, begun.cluster, __version__, begun.index, begun.wall_ms, begun.is_secured, state, partitions, copied
+            name=begun.name,
+            cluster=begun.cluster,
+            release=__version__,
+            index=begun.index,
+            wall_ms=begun.wall_ms,
+            is_secured=begun.is_secured,
+            is_enforced=begun.is_enforced,
+            state=state,
+            partitions=partitions,
+            blocks=copied,
         )
 
-    def _base(self, history: set[str]) -> Manifest | None:
-        """Return the manifest of the earlier backup whose data this backup may reuse, or None.
-
-        That is the newest backup in the repository whose name is in `history`, the cluster's own list of its backups.
-        """
-        name = next((name for name in reversed(self._names) if name in history), None)
-        if name is None or self._is_full:
-            return None
-        return self._newest if name == self._names[-1] else self._readable(name)
+    def _check_same_cluster(self) -> None:
+        """Raise BackupError if the repository's newest backup is another cluster's. A prune or a restore would mix them up."""
+        begun = self._session.begun
+        location = self._repository.location
+        manifest = self._newest_manifest
+        if manifest is not None and manifest.cluster != begun.cluster:
+            raise BackupError(
+                f"{location} holds the backups of cluster {manifest.cluster!r}, and this is cluster {begun.cluster!r}: "
+                "give each cluster a folder of its own"
+            )
+        # Many clusters have the default name, and a restored copy also shares the older backups with its original.
+        if self.newest and self.newest not in begun.history and not self._is_full:
+            raise BackupError(
+                f"this cluster has no record of {self.newest}, the newest backup in {location}. If another cluster has taken "
+                "it, give each cluster a folder of its own. If this one was restored from an older backup, add --full once"
+            )
 
     def _store(self, data: bytes) -> Piece:
         piece = Piece(hashlib.sha256(data).hexdigest(), len(data))
@@ -170,25 +174,21 @@ class _BackupWriter:
 
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
-    def _copy_state(self) -> tuple[list[Piece], list[Block], set[str]]:
+    def _copy_state(self) -> tuple[list[Piece], list[Block]]:
         """Copy the snapshot of the cluster's metadata into the backup repository.
 
-        Return references to its stored pieces, and two things read from it: the blocks that files use, which must be copied too,
-        and the names of the cluster's backups, whose data may be reused.
+        Return references to its stored pieces, and the blocks that its files use, which must be copied too.
         """
         files = FilesStateMachine()
-        backups = BackupsStateMachine()
         pieces = []
         blocks: list[Block] = []
-        history: set[str] = set()
         for number in range(self._session.begun.state_pieces):
             data = self._session.read_state(number)
             for chunk in list(state_chunks(data))[0 if number else 1 :]:  # the very first chunk is the snapshot's header
-                blocks += [block for block in _rows(chunk, files, files.blocks.all) if block.uses]
-                history.update(row.name for row in _rows(chunk, backups, backups.backups))
+                blocks += [block for block in _blocks_in(chunk, files) if block.uses]
             pieces.append(self._store(data))
         self._total_bytes = self._done_bytes
-        return pieces, blocks, history
+        return pieces, blocks
 
     # --- partitions -------------------------------------------------------------------------------------------------------------
 
@@ -291,11 +291,11 @@ def check_batches(data: bytes, cut: PartitionCut, offset: int, *, is_compacted: 
     return last
 
 
-def _rows(chunk: bytes, machine: TableStateMachine, table: Table[Any, Row]) -> list[Row]:
-    """Decode and return the rows in a snapshot chunk, or an empty list if the chunk is not from `table` of `machine`."""
-    if chunk[:2] != bytes((machine.ID, machine.tables.index(table))):
+def _blocks_in(chunk: bytes, files: FilesStateMachine) -> list[Block]:
+    """Decode and return the rows in a snapshot chunk, or an empty list if the chunk is not from the table of blocks."""
+    if chunk[:2] != bytes((files.ID, files.tables.index(files.blocks.all))):
         return []
     try:
-        return msgspec.msgpack.decode(memoryview(chunk)[2:], type=list[table.kind])  # type: ignore[name-defined]
+        return msgspec.msgpack.decode(memoryview(chunk)[2:], type=list[Block])
     except msgspec.MsgspecError as error:
         raise BackupError(f"cannot read the cluster's state ({error}): use the same Loggos version as its nodes") from None

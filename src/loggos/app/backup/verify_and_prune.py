@@ -44,14 +44,19 @@ class Verifier:
         return list(problems)
 
     def check(self, names: Iterable[str]) -> dict[str, list[str]]:
-        """Return the problems of each named backup, including a damaged manifest. The list of an intact backup is empty."""
+        """Return the problems of each named backup, including a damaged manifest. The list of an intact backup is empty.
+
+        A backup that a prune deletes meanwhile is left out.
+        """
+        before = self._repository.names()
         found = {}
         for name in names:
             try:
                 found[name] = self.problems(self._repository.manifest(name))
             except BackupError as error:
                 found[name] = [str(error)]
-        return found
+        pruned = set(before).difference(self._repository.names())
+        return {name: problems for name, problems in found.items() if name not in pruned}
 
 
 class Pruned(NamedTuple):
@@ -66,27 +71,33 @@ def prune(repository: Repository, keep: int, *, is_dry_run: bool = False) -> Pru
     """Delete all backups except the newest `keep`, and all stored data that those do not need. Return what was removed.
 
     Raises BackupError, before anything is deleted, while a backup is running or if a backup to keep lacks some of its data.
+    With `is_dry_run` it only reads, and takes no lock.
     """
     if keep < 1:
         raise ConfigError(f"--keep {keep}: keep at least one backup")
     repository.existing_names()  # so that no lock is written to a mistyped URL
+    if is_dry_run:
+        return _plan(repository, keep, lambda: None)[0]
     with RepositoryLock(repository, "prune") as lock:
-        names = repository.existing_names()
-        kept = names[-keep:]
-        removed = names[:-keep]
-        sizes = repository.object_sizes()
-        unused = dict(sizes)
-        for name in kept:
-            for piece in _manifest_to_keep(repository, name, sizes).pieces():
-                unused.pop(piece.sha256, None)
+        pruned, unused = _plan(repository, keep, lock.refresh)
+        # Manifests go first, so that an interrupted prune leaves no backup that lacks objects.
+        manifests = [f"backups/{name}.json" for name in pruned.removed]
+        for path in (*manifests, *unused, *repository.unfinished_objects()):
             lock.refresh()
-        if not is_dry_run:
-            # Manifests go first, so that an interrupted prune leaves no backup that lacks objects.
-            manifests = [f"backups/{name}.json" for name in removed]
-            for path in (*manifests, *map(object_path, unused), *repository.unfinished_objects()):
-                lock.refresh()
-                repository.remove(path)
-    return Pruned(kept, removed, sum(unused.values()))
+            repository.remove(path)
+    return pruned
+
+
+def _plan(repository: Repository, keep: int, on_progress: Callable[[], None]) -> tuple[Pruned, list[str]]:
+    """Return the result that a prune would have, and the paths of the objects that the newest `keep` backups do not need."""
+    names = repository.existing_names()
+    sizes = repository.object_sizes()
+    unused = dict(sizes)
+    for name in names[-keep:]:
+        for piece in _manifest_to_keep(repository, name, sizes).pieces():
+            unused.pop(piece.sha256, None)
+        on_progress()
+    return Pruned(names[-keep:], names[:-keep], sum(unused.values())), list(map(object_path, unused))
 
 
 def _manifest_to_keep(repository: Repository, name: str, sizes: dict[str, int]) -> Manifest:
@@ -94,7 +105,7 @@ def _manifest_to_keep(repository: Repository, name: str, sizes: dict[str, int]) 
 
     Raises BackupError if the backup is damaged or lacks an object, because an older backup may then be the last good one.
     """
-    advice = f"nothing was deleted. Delete backups/{name}.json, take another backup, and prune again"
+    advice = f"nothing was deleted. If the backup is damaged for good, delete backups/{name}.json, and take another one"
     try:
         manifest = repository.manifest(name)
     except BackupError as error:

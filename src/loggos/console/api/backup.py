@@ -10,9 +10,13 @@ from loggos.console.api.calls import Arguments, Call, Right, Route
 
 
 class Location(Arguments, frozen=True):
-    """The arguments of the admin API call that begins a backup: where it will be stored, as a URL without credentials."""
+    """The arguments of the admin API call that begins a backup: where it will be stored, as a URL without credentials.
+
+    `after` is the name of the newest backup that is stored there, if any.
+    """
 
     location: str
+    after: str = ""
 
 
 class Name(Arguments, frozen=True):
@@ -49,7 +53,7 @@ async def identify(call: Call, arguments: Arguments) -> int:
 
 async def begin(call: Call, arguments: Location) -> Begun:
     """Begin a backup, and return its name and the nodes to read from. This node saves a snapshot of the metadata for it."""
-    begun = await call.node.backups.begin(arguments.location)
+    begun = await call.node.backups.begin(arguments.location, arguments.after)
     call.audit("begin backup", name=begun.name, location=arguments.location)
     return begun
 
