@@ -155,8 +155,8 @@ class FileEraser:
         if not await poll_until(lambda: not pending or not len(tree.deleted), WAIT_S):
             problems.append("the files of deleted directories are still being freed")
         in_snapshots = await self._find_in_snapshots(names, ids)
-        is_named = lambda kept: any(paths.is_within(kept, named) for named in in_snapshots)
-        others = [kept async for kept in paced(await self._deleted_in_snapshots()) if not is_named(kept)]
+        kept = paced(await self._deleted_in_snapshots())
+        others = [each async for each in kept if not any(paths.is_within(each, named) for named in in_snapshots)]
         return Deletion(deleted, problems, in_snapshots, others)
 
     async def _find_in_snapshots(self, names: Sequence[str], ids: Collection[int]) -> list[str]:
