@@ -69,7 +69,7 @@ def zookeeper(cluster):
 
 def lock_token(cluster):
     """Take the lock, and return its fencing token."""
-    with connect(cluster.zookeeper) as client, client.lock("/locks/one") as held:
+    with connect(cluster.zookeeper) as client, client.lock("/locks/one", timeout=DEADLINE_S) as held:
         return held.token
 
 
@@ -188,13 +188,14 @@ def backed_up(tmp_path_factory):
             acknowledged = len(committed)
             second = loggos_json("backup", url, "--cluster", cluster.nodes[1]["zookeeper"])
         undecided.commit_transaction(DEADLINE_S)
+        client.create("/after")
         token = lock_token(cluster)
     return SimpleNamespace(url=url, first=first, second=second, acknowledged=acknowledged, token=token)
 
 
 def check_contents(cluster, backed_up):
     with zookeeper(cluster) as client:
-        assert sorted(client.get_children("/")) == ["locks", "private", "zookeeper"]
+        assert set(client.get_children("/")) - {"locks"} == {"private", "zookeeper"}  # empty containers are deleted in time
         with pytest.raises(NoAuthError):
             client.get("/private")
         client.add_auth("digest", "ann:pw")
