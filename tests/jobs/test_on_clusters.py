@@ -11,7 +11,7 @@ import pytest
 import loggos
 from loggos.base.users import process_user
 from loggos.host.processes import child_environment
-from loggos.jobs.directories import resolve_url
+from loggos.jobs.directories import _resolve
 from loggos.jobs.ledger.entries import AttemptStarted, StepPlanned
 from loggos.testing import start_cluster
 from tests.interop.cluster import eventually
@@ -33,7 +33,7 @@ def forgotten_afterwards():
     """fsspec drops the file systems that it keeps in a forked child, where one of hdfs-native then waits for its threads for
     ever. Later tests fork."""
     yield
-    resolve_url.cache_clear()
+    _resolve.cache_clear()
     fsspec.get_filesystem_class("hdfs").clear_instance_cache()
     gc.collect()
 

@@ -17,7 +17,11 @@ from tests.skip_ledger import RELEASES, has_released_commit
 
 ROOT = Path(__file__).resolve().parents[2]
 # Reported by griffe, though old calls work: `acquire(5)` still waits for 5 seconds, and `verdict` takes `load` by position.
+# The defaults of `hosts` are constants with the same text.
 COMPATIBLE = {
+    "loggos.client.cluster.connect(hosts): PARAMETER_CHANGED_DEFAULT",
+    "loggos.client.async_cluster.connect_async(hosts): PARAMETER_CHANGED_DEFAULT",
+    "loggos.client.distributed_lock.DistributedLock.__init__(hosts): PARAMETER_CHANGED_DEFAULT",
     "loggos.balance.adapters.http.verdict(load): PARAMETER_CHANGED_KIND",
     "loggos.client.recipes.lock.Lock.acquire(timeout): PARAMETER_MOVED",
     "loggos.client.distributed_lock.DistributedLock.acquire(timeout): PARAMETER_MOVED",

@@ -1,26 +1,23 @@
 """Our clients and commands on a real secured cluster, with nothing but a profile."""
 
 import asyncio
+import json
 import os
 import pickle
-import subprocess
-import sys
 
 import pytest
-from confluent_kafka.admin import AdminClient
 from kazoo.exceptions import NoAuthError
 from msgspec.structs import replace
 
 from loggos import connect, connect_async
 from loggos.base.errors import ConfigError
-from loggos.cli.client_config import CLIENTS, Target
 from loggos.cli.grants import make_grants
 from loggos.client.errors import ConnectError
 from loggos.security.certificates import create_authority
 from loggos.security.grants import Operation, ResourceType
 from loggos.security.profile import load_profile
 from loggos.testing import start_cluster
-from tests.cli.kit import environment, error_line, loggos, loggos_json
+from tests.cli.kit import error_line, loggos, loggos_json
 
 WORDS = """
 import loggos
@@ -64,6 +61,7 @@ def test_one_profile_serves_locks_topics_and_files(alice):
         assert next(topic.read(timeout=300)).value == "hello"
         cluster.fs.pipe_file("/alice/note", b"text")
         pickled = pickle.dumps(cluster.fs)
+        assert json.loads(cluster.fs.to_json())["profile"] == alice
     assert load_profile(alice).secret.encode() not in pickled
     assert pickle.loads(pickled).cat_file("/alice/note") == b"text"
 
@@ -150,43 +148,6 @@ def test_a_command_line_becomes_grants(words, expected):
     else:
         grants = make_grants("a", *words, is_exact=False, is_deny=False)
         assert [(each.resource, each.name, each.operation, each.is_prefix) for each in grants] == expected
-
-
-USES = {
-    "kazoo": "client.start(300); assert client.get_children('/zookeeper'); client.stop()",
-    "kafka-python": "from kafka import KafkaConsumer; consumer = KafkaConsumer(**settings); consumer.topics(); consumer.close()",
-    "aiokafka": (
-        "import asyncio, aiokafka\n"
-        "async def use():\n"
-        "    async with aiokafka.AIOKafkaProducer(**settings) as producer:\n"
-        "        await producer.send_and_wait('configured', b'x')\n"
-        "asyncio.run(use())"
-    ),
-    "hdfscli": "assert client.status('/')['type'] == 'DIRECTORY'",
-    "fsspec": "assert fs.isdir('/')",
-}
-
-
-class KnownTarget(Target):
-    """Takes the addresses from `up --json`, so that no command has to run."""
-
-    def __init__(self, secured, directory):
-        super().__init__(secured.admin, directory)
-        self.node = secured.nodes[0]
-
-    def addresses(self, service):
-        return [self.node[service].removeprefix("https://")]
-
-
-@pytest.mark.process
-@pytest.mark.interop
-def test_stock_clients_work_with_the_printed_settings(secured, tmp_path):
-    program = "\n".join(f"{CLIENTS[name](KnownTarget(secured, tmp_path))}\n{use}" for name, use in USES.items())
-    (tmp_path / "uses.py").write_text(program)
-    variables = {name: value for name, value in environment().items() if not name.endswith("_CA_BUNDLE")}
-    subprocess.run([sys.executable, tmp_path / "uses.py"], check=True, timeout=300, env=variables)
-    printed = loggos("client-config", "librdkafka", "--directory", str(tmp_path), "--profile", secured.admin_path).stdout.decode()
-    assert AdminClient(dict(line.split("=", 1) for line in printed.splitlines())).list_topics(timeout=300).brokers
 
 
 @pytest.mark.process

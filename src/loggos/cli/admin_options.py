@@ -9,7 +9,7 @@ import typer
 
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES
+from loggos.cli.framework import ADDRESSES, GivenCluster
 from loggos.cli.framework import ProfileOption as ProfileOption
 
 if TYPE_CHECKING:
@@ -41,6 +41,8 @@ def admin_client(profile: Path | None, console: str = "", secrets: Path | None =
         return AdminClient(consoles, node_profile(SecretsDirectory(secrets), (), consoles))
     if profile is not None:
         loaded = load_profile(profile)
+        if not consoles and isinstance(cluster, GivenCluster) and set(cluster.split(",")).isdisjoint(loaded.cluster):
+            consoles = _discover_consoles(cluster)  # The command must not act on the profile's cluster in place of this one.
         return AdminClient(consoles or loaded.consoles, loaded)
     return AdminClient(consoles or _discover_consoles(cluster))
 

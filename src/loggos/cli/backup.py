@@ -16,7 +16,7 @@ from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
-from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
+from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, CommandGroup, JsonOption, command_group
 from loggos.host.signals import stop_signals
 
@@ -98,7 +98,7 @@ def working() -> Iterator[_ProgressDisplay]:
     try:
         yield display
     except (BackupError, AdminError) as error:
-        raise CommandError(Situation.REJECTED, str(error)) from None
+        raise CommandError(situation_of(error) if isinstance(error, AdminError) else Situation.REJECTED, str(error)) from None
     finally:
         display.clear()
 

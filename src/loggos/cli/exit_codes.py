@@ -12,6 +12,8 @@ from enum import Enum, IntEnum
 from loggos.base.errors import LoggosError
 from loggos.cli.escaping import escape_controls
 
+_UNAUTHORIZED = 401  # HTTP's status for missing or wrong credentials
+
 
 class ExitCode(IntEnum):
     """The exit status of a command."""
@@ -111,8 +113,10 @@ def situation_of(error: LoggosError) -> Situation:
     from loggos.client.admin_api import AdminError
     from loggos.client.errors import ConnectError, OutcomeUnknown
     from loggos.client.streams.records import TopicError
-    from loggos.protocols.kafka.client import KafkaFailure
+    from loggos.protocols.kafka.client import KafkaFailure, KafkaSignInFailure
 
+    if isinstance(error, KafkaSignInFailure) or (isinstance(error, AdminError) and error.status == _UNAUTHORIZED):
+        return Situation.NOT_ADMITTED
     if isinstance(error, ConnectError):
         return Situation.NO_CLUSTER
     if isinstance(error, OutcomeUnknown):

@@ -53,19 +53,39 @@ def current_profile() -> Profile | None:
     return find_profile()
 
 
-def cluster_or_profile(cluster: str) -> str:
-    """Return the --cluster value `cluster`, or if that is the default, the ZooKeeper addresses in the user's profile, if any."""
+def default_cluster() -> str:
+    """Return the addresses for a command that names none: those of the user's profile, or else 127.0.0.1:2181."""
+    profile = current_profile()
+    return ",".join(profile.cluster) if profile is not None and profile.cluster else DEFAULT_CLUSTER
+
+
+class GivenCluster(str):
+    """A value of --cluster that the user has given together with a profile. The profile's addresses must not replace it."""
+
+    __slots__ = ()
+
+
+def _cluster_or_profile(context: typer.Context, cluster: str) -> str:
+    """Return the value of --cluster, which by default is the ZooKeeper addresses of the user's profile, if there is one."""
+    source = context.get_parameter_source("cluster")
+    if not os.environ.get(PROFILE_VARIABLE):
+        return cluster
+    if source is not None and source.name != "DEFAULT":
+        return GivenCluster(cluster)
     try:
-        profile = current_profile() if cluster == DEFAULT_CLUSTER else None
+        return default_cluster()
     except ConfigError:
         return cluster  # the error is reported if the command goes so far as to use the profile
-    return ",".join(profile.cluster) if profile is not None and profile.cluster else cluster
 
 
 ClusterOption = Annotated[
     str,
     typer.Option(
-        "--cluster", envvar=CLUSTER_VARIABLE, metavar=ADDRESSES, help="ZooKeeper address of any node", callback=cluster_or_profile
+        "--cluster",
+        envvar=CLUSTER_VARIABLE,
+        metavar=ADDRESSES,
+        help="ZooKeeper address of any node",
+        callback=_cluster_or_profile,
     ),
 ]
 ProfileOption = Annotated[

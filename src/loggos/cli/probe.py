@@ -184,6 +184,15 @@ def read_configuration(endpoint: tuple[str, int], timeout_s: float) -> str:
         raise Situation.NOT_ADMITTED.error(address=join_address(*endpoint), reason=error.strerror) from None
 
 
+def require_sign_in(cluster: str) -> None:
+    """Like `require_cluster`, but with a profile also raise CommandError if the cluster rejects its secret."""
+    require_cluster(cluster)
+    for address in filter(str.strip, cluster.partition("/")[0].split(",") if current_profile() else ()):
+        with suppress(OSError):
+            if read_configuration(parse_target(address.strip(), ZOOKEEPER.default_port), QUICK_TIMEOUT_S):
+                return
+
+
 def check_service(cluster: str, key: str, protocol: str, section: str) -> None:
     """Raise CommandError if the cluster is unreachable, has no leader, or does not run a service.
 

@@ -23,9 +23,9 @@ from loggos.cli.framework import (
     ClusterOption,
     JsonOption,
     YesOption,
-    cluster_or_profile,
     command_group,
     current_profile,
+    default_cluster,
 )
 from loggos.cli.json_values import bytes_fields
 from loggos.cli.probe import check_service, require_brokers, require_cluster
@@ -67,14 +67,14 @@ def _bootstrap_servers(cluster: str | None, servers: str | None) -> str:
         servers = os.environ.get(KAFKA_VARIABLE)
     if servers:
         return require_brokers(servers)
-    return _brokers_of((os.environ.get(CLUSTER_VARIABLE) or DEFAULT_CLUSTER) if cluster is None else cluster)
+    return _brokers_of((os.environ.get(CLUSTER_VARIABLE) or default_cluster()) if cluster is None else cluster)
 
 
 def _brokers_of(cluster: str) -> str:
     """Ask the nodes of a Loggos cluster for the addresses of its brokers."""
     from loggos.cli.status import console_status, node_configuration, parse_cluster
 
-    addresses = parse_cluster(cluster_or_profile(cluster))
+    addresses = parse_cluster(cluster)
     require_cluster(",".join(addresses))
 
     def from_consoles() -> list[str]:
@@ -119,7 +119,11 @@ def _topic(name: str, cluster: str | None, servers: str | None, partitioner: str
     from loggos.client.streams.topic import BrokerAccess, Topic
     from loggos.security.kafka_settings import librdkafka_settings
 
-    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(current_profile()))
+    profile = current_profile()
+    if profile is not None and servers:  # Through --cluster, finding the brokers has checked the secret.
+        with _kafka(cluster, servers) as kafka:
+            kafka.brokers()
+    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(profile))
     try:
         yield Topic(brokers, name, bytes, partitioner)
     finally:
@@ -413,6 +417,9 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
         return [*_state_from_brokers(what, _brokers_of(cluster)), "no console gave reasons: they need describe on the cluster"]
     if not any(responses):
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
+        if profile := current_profile():
+            grant = f"loggos grant {profile.user} cluster --op describe"
+            raise Situation.NOT_ADMITTED.error(address=cluster, reason=f"no console responds to this user: ask for `{grant}`")
         raise Situation.NO_CLUSTER.error(
             address=cluster, reason="no console responds to this machine and user", option="--cluster"
         )

@@ -19,7 +19,7 @@ from loggos.security.profile import Profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import NODE_USER
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
-from loggos.security.tls_errors import describe_tls_failure
+from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
 
 CONNECT_TIMEOUT_S: Final = 5.0
 CALL_TIMEOUT_S: Final = 30.0
@@ -105,6 +105,8 @@ class AdminClient:
             raise OutcomeUnknown(f"{connection.host}:{connection.port} did not respond to {route}: {error}") from None
         finally:
             connection.close()
+        if data.startswith(b"This port requires TLS") and response.status == http.client.BAD_REQUEST:
+            return http.client.UNAUTHORIZED, f"cannot connect to {connection.host}:{connection.port}: {NEEDS_PROFILE}"
         is_json = response.getheader("content-type") == "application/json"
         if response.status == http.client.OK:
             return response.status, msgspec.json.decode(data) if is_json else data

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.cluster import (
+    DEFAULT_HOSTS,
     checked_path,
     contender_data,
     default_identifier,
@@ -41,6 +42,7 @@ from loggos.client.recipes.semaphore import AsyncSemaphore
 from loggos.client.timeouts import accepts_timeout_s, now_s
 from loggos.client.watches.config import AsyncConfig, open_async_config
 from loggos.client.watches.members import AsyncMembers, open_async_members
+from loggos.security.kazoo_tls import check_times
 
 if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
     from loggos.client.files.async_filesystem import AsyncFileSystem
@@ -51,7 +53,7 @@ T = TypeVar("T")
 
 @accepts_timeout_s
 def connect_async(
-    hosts: str = "127.0.0.1:2181",
+    hosts: str = DEFAULT_HOSTS,
     *,
     timeout: float = 10.0,
     connect_timeout: float = 15.0,
@@ -79,8 +81,11 @@ async def _open(
     cluster = AsyncCluster(session, identifier, kafka, webhdfs, kafka_settings)
     try:
         session.client.start_async()
-        if not await cluster._context.driver.wait_connected(now_s() + seconds):
-            raise await asyncio.to_thread(session.connect_error, seconds)
+        began_s = now_s()
+        for at_s in check_times(seconds):
+            if await cluster._context.driver.wait_connected(began_s + at_s):
+                break
+            await asyncio.to_thread(session.check_first_connection, at_s, is_last=at_s == seconds)
         if session.profile is not None:
             await asyncio.to_thread(session.confirm_sign_in)
         warn_if_chroot_missing(session.client)
@@ -106,9 +111,8 @@ class AsyncCluster(BaseCluster):
     def fs(self) -> AsyncFileSystem:
         """The cluster's file system, like the fsspec file system `Cluster.fs` but with awaitable methods."""
         from loggos.client.files.async_filesystem import AsyncFileSystem
-        from loggos.client.files.filesystem import LoggosFileSystem
 
-        return AsyncFileSystem(LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs, profile=self._session.profile_source))
+        return AsyncFileSystem(self._new_file_system())
 
     @property
     def kazoo(self) -> Any:

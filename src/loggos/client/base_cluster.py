@@ -7,12 +7,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from loggos.base.errors import ClientError
 from loggos.client.connection.session import ClientSession
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.watchdog import LockWatchdog
-from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.kafka_settings import librdkafka_settings, settings_like_kazoo
 
-if TYPE_CHECKING:  # needs a Kafka client
+if TYPE_CHECKING:  # these modules need fsspec or confluent-kafka, which are optional
+    from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.streams.topic import BrokerAccess
 
 
@@ -31,7 +33,10 @@ class BaseCluster(ABC):
         self.identifier = identifier
         self._kafka = kafka
         self._webhdfs = webhdfs
-        self._kafka_settings = {**librdkafka_settings(session.profile), **(kafka_settings or {})}
+        security = librdkafka_settings(session.profile)
+        if session.client.use_ssl and not kafka:  # The brokers of a cluster in mixed mode would accept plain text.
+            security = settings_like_kazoo(session.client.ca, session.digests)
+        self._kafka_settings = {**security, **(kafka_settings or {})}
         self._brokers: BrokerAccess | None = None
         self._session = session  # before any lock, so that pickle raises the session's explanatory error
         self._brokers_lock = threading.Lock()
@@ -49,12 +54,21 @@ class BaseCluster(ABC):
         """
         from loggos.client.streams.topic import BrokerAccess
 
+        self._session.check_admitted()
         with self._brokers_lock:
             if self._brokers is None:
                 self._brokers = BrokerAccess(self._kafka, self._session.kafka_address, self._kafka_settings)
                 if self._session.closed:  # nothing would stop a producer that starts after `close`
                     self._brokers.close()
             return self._brokers
+
+    def _new_file_system(self) -> LoggosFileSystem:
+        """Create the fsspec file system of this cluster. Raises ClientError if it would lack the session's TLS."""
+        from loggos.client.files.filesystem import LoggosFileSystem
+
+        if self._session.client.use_ssl and not self._webhdfs:
+            raise ClientError("files cannot use kazoo's TLS options: connect with profile= instead of use_ssl=")
+        return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs, profile=self._session.profile_source)
 
     def _close(self) -> None:
         self._session.close()

@@ -47,15 +47,23 @@ if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are opt
 
 T = TypeVar("T")
 _logger = logging.getLogger("loggos.client")
-_DEFAULT_HOSTS = "127.0.0.1:2181"
 _ADDRESS_HINT = "use host:port,host:port (IPv6 as [::1]:2181)"
 # kazoo's default reconnect delay grows to a minute, which is longer than a session lasts without a connection.
 _RECONNECT = {"max_tries": -1, "delay": 0.05, "backoff": 2, "max_delay": 1.0, "max_jitter": 0.2}
 
 
+class DefaultHosts(str):
+    """The default of a `hosts` argument. A profile's addresses replace it, but never the same text that a caller has passed."""
+
+    __slots__ = ()
+
+
+DEFAULT_HOSTS = DefaultHosts("127.0.0.1:2181")
+
+
 @accepts_timeout_s
 def connect(
-    hosts: str = "127.0.0.1:2181",
+    hosts: str = DEFAULT_HOSTS,
     *,
     timeout: float = 10.0,
     connect_timeout: float = 15.0,
@@ -70,7 +78,8 @@ def connect(
 ) -> Cluster:
     """Connect to Loggos or Apache ZooKeeper and return a `Cluster`. All times are in seconds.
 
-    - `hosts`: the servers, as "host:port,host:port", optionally followed by a chroot such as "/app".
+    - `hosts`: the servers, as "host:port,host:port", optionally followed by a chroot such as "/app". The default is the
+      profile's, or else 127.0.0.1:2181.
     - `timeout`: the session timeout to request. If this process dies, its locks are released after this time.
     - `connect_timeout`: how long to wait for the first connection.
     - `operation_timeout`: how long to wait for the reply to one request. The default is `timeout`.
@@ -81,9 +90,11 @@ def connect(
     - `kafka_settings`: librdkafka settings for all topics.
     - `profile`: the path of a profile for a secured cluster. It supplies TLS, the user, and `hosts` if they are left out. The
       default is $LOGGOS_PROFILE, and False means none.
-    - `kazoo_options`: passed on to `KazooClient`, for example its TLS options or `default_acl`.
+    - `kazoo_options`: passed on to `KazooClient`, for example its TLS options or `default_acl`. With `use_ssl`, brokers that are
+      discovered get the same `ca` and the first digest of `auth`, but files need a profile.
 
-    Raises `ConnectError` if no server responds within `connect_timeout`, and `ClientError` if an argument is invalid.
+    Raises `ConnectError` if no server responds within `connect_timeout`, or the cluster does not admit the client. Raises
+    `ClientError` if an argument is invalid.
     """
     session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile)
     session.start(connect_timeout)
@@ -102,11 +113,12 @@ def make_session(
     """Create a ZooKeeper client session that is not connected yet. The arguments are those of `connect`."""
     source = choose_profile(profile)
     chosen = source.profile if isinstance(source, ProfileFile) else source
+    digests = [credential for scheme, credential in auth if scheme == "digest"] if kazoo_options.get("use_ssl") else []
     start_tls = None
     if chosen is not None:
         if conflicting := sorted({"handler", "use_ssl"} & kazoo_options.keys()):
             raise ClientError(f"a profile sets up TLS by itself: leave out {conflicting[0]}, or pass profile=False")
-        hosts = ",".join(chosen.cluster) if hosts == _DEFAULT_HOSTS and chosen.cluster else hosts
+        hosts = ",".join(chosen.cluster) if isinstance(hosts, DefaultHosts) and chosen.cluster else hosts
         auth = [("digest", f"{chosen.user}:{chosen.secret}"), *auth]
         start_tls = partial(chosen.ssl_context().wrap_socket, server_hostname=CLUSTER_SERVER_NAME)
     hosts = normalize_hosts(hosts)
@@ -129,7 +141,7 @@ def make_session(
         raise ClientError(f"connect() and KazooClient do not accept one of these options: {options}: {error}") from error
     except ValueError as error:
         raise ClientError(f"cannot connect to {hosts!r}: {error}; {_ADDRESS_HINT}") from error
-    return ClientSession(client, timeout, operation_timeout or timeout, logger, chosen, source or False)
+    return ClientSession(client, timeout, operation_timeout or timeout, logger, chosen, source or False, digests)
 
 
 def normalize_hosts(hosts: str | Iterable[str]) -> str:
@@ -188,9 +200,7 @@ class Cluster(BaseCluster):
 
         With `connect(webhdfs=...)`, it accesses that HDFS or WebHDFS server instead.
         """
-        from loggos.client.files.filesystem import LoggosFileSystem
-
-        return LoggosFileSystem(self._session.hosts, webhdfs=self._webhdfs, profile=self._session.profile_source)
+        return self._new_file_system()
 
     @property
     def is_loggos(self) -> bool:

@@ -14,11 +14,13 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from loggos.client.cluster import Cluster, connect
+from loggos.client.cluster import Cluster, DefaultHosts, connect
 from loggos.client.connection.ownership import Caller, current_caller, is_unowned
 from loggos.client.errors import LockError, LockTimeout, NotHeld, Unreachable
 from loggos.client.locking.held import Held
 from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout
+
+LOCALHOST = DefaultHosts("localhost:2181")
 
 
 class DistributedLock:
@@ -28,7 +30,8 @@ class DistributedLock:
         with lock:
             work()
 
-    - `hosts`: the servers, as for `connect`. The first `acquire` opens the connection.
+    - `hosts`: the servers, as for `connect`. The default is the profile's, or else localhost:2181. The first `acquire` opens
+      the connection.
     - `path`: the znode of the lock.
     - `timeout`: the session timeout in seconds. If this process dies, the lock is released after this time.
     - `options`: passed on to `connect`.
@@ -39,9 +42,7 @@ class DistributedLock:
     """
 
     @accepts_timeout_s
-    def __init__(
-        self, hosts: str = "localhost:2181", path: str = "/locks/default", *, timeout: float = 10.0, **options: Any
-    ) -> None:
+    def __init__(self, hosts: str = LOCALHOST, path: str = "/locks/default", *, timeout: float = 10.0, **options: Any) -> None:
         self.hosts = hosts
         self.path = path
         self.timeout_s = timeout
@@ -186,6 +187,9 @@ class DistributedLock:
 
     def _connected(self, timeout: float | None) -> Cluster:
         with self._connect_lock():
+            if self._cluster is not None and self._cluster._session.rejection:  # the profile may have a current secret
+                self._cluster.close()
+                self._cluster = None
             if self._cluster is None:
                 options = dict(self._options)
                 if timeout is not None:

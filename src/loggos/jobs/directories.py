@@ -23,9 +23,25 @@ def absolute_url(url: str | os.PathLike[str]) -> str:
     return text if "://" in text else os.path.abspath(os.path.expanduser(text))
 
 
-@lru_cache(256)
 def resolve_url(url: str) -> tuple[Any, str]:
     """Return the file system of a URL, and the path on it. Raises JobError if the file system is unavailable."""
+    return _resolve(url, _profile_version() if url.startswith("loggos://") else None)
+
+
+def _profile_version() -> tuple[str, int, int] | None:
+    """Identify the file in $LOGGOS_PROFILE, so that a process does not keep the user or the secret of an earlier job."""
+    path = os.environ.get("LOGGOS_PROFILE")
+    if not path:
+        return None
+    try:
+        status = os.stat(os.path.expanduser(path))
+    except OSError:
+        return path, 0, 0
+    return path, status.st_ino, status.st_mtime_ns
+
+
+@lru_cache(256)
+def _resolve(url: str, profile_version: object) -> tuple[Any, str]:
     try:
         fs, path = fsspec.core.url_to_fs(url) if "://" in url else (fsspec.filesystem("file"), url)
     except (ImportError, ValueError, OSError) as error:

@@ -10,6 +10,7 @@ import functools
 import io
 import marshal
 import os
+import pickle
 import sys
 import sysconfig
 from collections.abc import Iterable
@@ -44,6 +45,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, thing: Any) -> Any:
         if isinstance(thing, CodeType):  # cloudpickle drops the name of the file, which tracebacks need
             return marshal.loads, (marshal.dumps(thing),)
+        if type(thing).__module__ == "loggos.security.profile":  # by name, because most jobs never import that module
+            raise pickle.PicklingError("a Profile holds a secret, and a job's code is stored in files; pass the profile's path")
         if type(thing) is _CACHED and not _is_importable(thing):  # Pickle would store only its name.
             return _cached, (thing.__wrapped__, thing.cache_parameters())
         is_dispatcher = type(thing) is FunctionType and thing.__code__ is _DISPATCHER_CODE

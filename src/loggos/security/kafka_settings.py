@@ -2,17 +2,48 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any, Final
+
 from loggos.security.profile import Profile
+
+_WRONG_SECRET: Final = "the user name or the secret is wrong"  # how a Loggos broker's rejection begins
+_FOREIGN_CERTIFICATE: Final = "certificate verify failed"  # OpenSSL's words
 
 
 def librdkafka_settings(profile: Profile | None) -> dict[str, str]:
     """Return the settings with which librdkafka uses TLS and signs in as the profile's user, or none without a profile."""
     if profile is None:
         return {}
-    return {
-        "security.protocol": "SASL_SSL",
-        "ssl.ca.pem": profile.ca,
-        "sasl.mechanism": "PLAIN",
-        "sasl.username": profile.user,
-        "sasl.password": profile.secret,
-    }
+    return {"ssl.ca.pem": profile.ca, **_sasl_settings(profile.user, profile.secret)}
+
+
+def settings_like_kazoo(ca_file: str | None, digests: Sequence[str]) -> dict[str, str]:
+    """Return the librdkafka settings for a client that gave kazoo its own TLS options, and "user:secret" `digests` to sign in."""
+    settings = {"security.protocol": "SSL"} | ({"ssl.ca.location": str(ca_file)} if ca_file else {})
+    for digest in digests[:1]:
+        user, _, secret = digest.partition(":")
+        settings |= _sasl_settings(user, secret)
+    return settings
+
+
+def _sasl_settings(user: str, secret: str) -> dict[str, str]:
+    return {"security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN", "sasl.username": user, "sasl.password": secret}
+
+
+class SignInErrors:
+    """An `error_cb` for librdkafka, which retries a failed sign-in for ever and reports only timeouts to its callers.
+
+    `rejection` says why a broker has rejected the secret, and `distrust` why its certificate was not accepted. Each is "" until
+    that happens.
+    """
+
+    def __init__(self) -> None:
+        self.rejection = ""
+        self.distrust = ""
+
+    def __call__(self, error: Any) -> None:
+        if _WRONG_SECRET in error.str():
+            self.rejection = "the cluster rejects the user or its secret: check the profile, or ask for `loggos user rotate`"
+        elif _FOREIGN_CERTIFICATE in error.str():
+            self.distrust = "the broker's certificate is not accepted: use a current profile of its cluster, and its own address"

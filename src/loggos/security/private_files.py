@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import os
+import stat
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 
-def write_private(path: Path, data: bytes) -> None:
-    """Replace a file atomically and durably. Only its owner can ever read it. Raises OSError."""
+def write_private(path: Path, data: bytes, like: os.stat_result | None = None) -> None:
+    """Replace a file atomically and durably. Only its owner can ever read it. Raises OSError.
+
+    With `like`, the status of another file, it gets that file's owner and group if this process may set them. If that group alone
+    could also read that file, it can read this one.
+    """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # with mode 0600
     try:
         with open(descriptor, "wb") as file:
+            if like is not None:
+                with suppress(PermissionError):
+                    os.fchown(descriptor, like.st_uid, like.st_gid)
+                    if like.st_mode & (stat.S_IRGRP | stat.S_IROTH) == stat.S_IRGRP:  # chosen, and not just the umask's default
+                        os.fchmod(descriptor, 0o640)
             file.write(data)
             file.flush()
             os.fsync(descriptor)

@@ -1,18 +1,23 @@
 """A profile: the file that gives a client the addresses of a secured cluster, its CA, and a user's name and secret.
 
-    cluster = ["10.0.0.1:2181", "10.0.0.2:2181"]    # ZooKeeper addresses
-    consoles = ["10.0.0.1:8080", "10.0.0.2:8080"]   # addresses of the admin API
-    user = "alice"
-    secret = "…"
-    ca = "-----BEGIN CERTIFICATE-----…"
+cluster = ["10.0.0.1:2181", "10.0.0.2:2181"]    # ZooKeeper addresses
+consoles = ["10.0.0.1:8080", "10.0.0.2:8080"]   # addresses of the admin API
+user = "alice"
+secret = "…"
+ca = "-----BEGIN CERTIFICATE-----…"             # or the path of a PEM file, relative to the profile
 """
 
 from __future__ import annotations
 
 import json
+import logging
 import os
+import re
 import ssl
+import stat
 import tomllib
+from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -21,11 +26,12 @@ import msgspec
 from loggos.base.errors import ConfigError, InputError
 from loggos.lib.tabular.text import decode_text
 from loggos.security.private_files import write_private
-from loggos.security.tls_contexts import client_context
+from loggos.security.tls_contexts import PEM_CERTIFICATE, client_context
 
 PROFILE_VARIABLE: Final = "LOGGOS_PROFILE"
 PROFILE_BYTES_MAX: Final = 1 << 20
 _HINT: Final = "`loggos user add` writes a profile"
+_CONTENTS: Final = re.compile(r"secret\s*=|-----BEGIN")  # a CI system may put a whole profile into the variable
 
 
 class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -45,31 +51,66 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return client_context(self.ca)
 
     def save(self, path: Path | str) -> None:
-        """Write the profile to a file that only its owner can read. Raises ConfigError if that fails."""
+        """Write the profile to a file that only its owner can read. Raises ConfigError if that fails.
+
+        A profile that is replaced keeps its owner, its group's access and its symbolic links, so its application can read it.
+        """
         fields = msgspec.structs.asdict(self)
         lines = [f"{key} = {json.dumps(value)}\n" for key, value in fields.items() if key != "ca"]
         try:
-            write_private(Path(path), "".join([*lines, f'ca = """\n{self.ca}"""\n']).encode())
+            former = os.stat(path) if os.path.isfile(path) else None
+            text = "".join([*lines, f'ca = """\n{self.ca}"""\n'])
+            write_private(Path(path).resolve() if former else Path(path), text.encode(), like=former)
         except OSError as error:
             raise ConfigError(f"cannot write the profile {path}: {error.strerror}: choose another path") from None
 
 
 def load_profile(path: Path | str) -> Profile:
     """Read a profile file. Raises ConfigError with the cause, which never quotes the file's contents."""
+    if _CONTENTS.search(str(path)):
+        raise ConfigError(f"{PROFILE_VARIABLE}, --profile and profile= take a path: save the profile's contents in a file")
+    location = Path(os.path.expanduser(path))
     try:
-        with open(Path(path).expanduser(), "rb") as file:
-            data = file.read(PROFILE_BYTES_MAX + 1)
-        if len(data) > PROFILE_BYTES_MAX:
-            raise ConfigError(f"{path} is too large to be a profile: {_HINT}")
-        profile = msgspec.convert(tomllib.loads(decode_text(data, str(path))), Profile)
-        profile.ssl_context()
-    except (ssl.SSLError, TypeError):
-        raise ConfigError(f"the key ca in the profile {path} holds no valid PEM certificate: {_HINT}") from None
-    except OSError as error:
-        raise ConfigError(f"cannot read the profile {path}: {error.strerror}: check the path and its permissions") from None
+        profile = msgspec.convert(tomllib.loads(_read_text(location, f"the profile {path}")), Profile)
+        if _is_path(profile.ca):
+            ca_file = location.parent / os.path.expanduser(profile.ca)
+            profile = msgspec.structs.replace(profile, ca=_read_text(ca_file, f"the CA file of the profile {path}"))
+        profile = msgspec.structs.replace(profile, ca="".join(f"{pem}\n" for pem in PEM_CERTIFICATE.findall(profile.ca)))
     except (InputError, ValueError, RecursionError, msgspec.ValidationError) as error:
         raise ConfigError(f"{path} is not a valid profile: {error}: {_HINT}") from None
+    try:
+        profile.ssl_context()
+    except (ssl.SSLError, TypeError, ValueError):
+        raise ConfigError(f"the key ca in the profile {path} holds no valid PEM certificate: {_HINT}") from None
+    if not profile.cluster and not profile.consoles:  # the default address may belong to another cluster
+        raise ConfigError(f"the profile {path} has no addresses: add those of any node to its keys cluster and consoles")
+    with suppress(OSError):
+        if location.stat().st_mode & stat.S_IROTH:
+            _warn_once(f"every user of this machine can read the secret in {path}: run `chmod o= {path}`")
     return profile
+
+
+def _is_path(ca: str) -> bool:
+    return bool(ca) and "\n" not in ca and "-----" not in ca
+
+
+def _read_text(path: Path, what: str) -> str:
+    """Return the text of a small file. Raises ConfigError, which calls the file `what`, or InputError if it is not text."""
+    try:
+        if stat.S_ISFIFO(path.stat().st_mode):
+            raise ConfigError(f"{what} is a pipe, but it is read more than once: save it in a file")
+        with path.open("rb") as file:
+            data = file.read(PROFILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigError(f"cannot read {what}: {error.strerror}: check the path and its permissions") from None
+    if len(data) > PROFILE_BYTES_MAX:
+        raise ConfigError(f"{what} is too large: {_HINT}")
+    return decode_text(data, str(path))
+
+
+@lru_cache(16)
+def _warn_once(message: str) -> None:
+    logging.getLogger("loggos.client").warning("%s", message)
 
 
 def find_profile(profile: Profile | Path | str | None = None) -> Profile | None:

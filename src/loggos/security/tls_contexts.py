@@ -26,7 +26,7 @@ CLUSTER_SERVER_NAME: Final = "node.loggos.internal"
 RENEW_AFTER_S: Final = 30 * 86_400  # a third of a certificate's lifetime
 _CLOCK_STEP_S: Final = 3_600  # if the clock is set back by more, the certificate is issued again
 NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name
-_PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 class ContextSet(NamedTuple):
@@ -91,7 +91,7 @@ class OperatorCertificate:
         if expires_s < self._wall_s():
             logger.warning("the certificate has expired", {"file": self._certificate, "why": "clients reject it: replace it"})
         self.context = context
-        self.ca = "".join(f"{pem}\n" for pem in _PEM_CERTIFICATE.findall(ca))  # never a key that is in the same file
+        self.ca = "".join(f"{pem}\n" for pem in PEM_CERTIFICATE.findall(ca))  # never a key that is in the same file
 
 
 class NodeContexts:

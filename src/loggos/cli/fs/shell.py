@@ -15,10 +15,12 @@ from typing import Final
 
 from loggos.base.errors import ConfigError
 from loggos.base.fs_glob import glob_entries
+from loggos.cli.exit_codes import Situation
 from loggos.client.files.errors import os_error, printable
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.files.patterns import as_pattern
 from loggos.client.files.webhdfs import FileStatus
+from loggos.client.listener_discovery import WrongSecretError
 
 PathStatus = tuple[str, FileStatus]
 _URL: Final = re.compile(r"(\w+)://([^/]*)(.*)")
@@ -68,7 +70,12 @@ class FsShell:
         return "/" + posixpath.normpath(posixpath.join(f"/user/{self.api.user}", text)).lstrip("/")
 
     def report_error(self, error: OSError, path: str = "") -> None:
-        """Print an error about a path on standard error, and make the command fail."""
+        """Print an error about a path on standard error, and make the command fail.
+
+        Raises CommandError for a wrong secret, because every other path would fail too.
+        """
+        if isinstance(error, WrongSecretError):
+            raise Situation.NOT_ADMITTED.error(address=self.fs.cluster, reason=error.strerror) from None
         self.exit_code = 1
         path = error.filename or path
         reason = os.strerror(errno.EEXIST) if isinstance(error, FileExistsError) else str(error.strerror or error)

@@ -17,7 +17,7 @@ from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.job.preflight import check_ledger_cluster
 from loggos.cli.job.progress import print_counters
-from loggos.cli.probe import require_cluster
+from loggos.cli.probe import require_sign_in
 from loggos.cli.tables import show
 from loggos.jobs.coordinator import clean_up, describe_failure, kill
 from loggos.jobs.ledger.cluster import ClusterBackend
@@ -82,7 +82,7 @@ def list_jobs(cluster: str, as_json: bool) -> None:
     used_clusters = list(local.cluster_jobs().values())
     jobs = _summaries(local)
     if cluster:
-        require_cluster(cluster)
+        require_sign_in(cluster)
         jobs += _summaries(ClusterBackend(cluster))
     elif used_clusters:
         try:

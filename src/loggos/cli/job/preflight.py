@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
-from loggos.cli.probe import require_cluster
+from loggos.cli.probe import require_sign_in
 from loggos.jobs.ledger.local import LocalBackend
 from loggos.jobs.runner import cluster_of
 
@@ -17,7 +17,7 @@ def check_ledger_cluster(job: str, cluster: str) -> None:
         with closing(LocalBackend()) as local:
             cluster = "" if job in local.jobs() else cluster or local.cluster_jobs().get(job, "")
     if cluster:
-        require_cluster(cluster)
+        require_sign_in(cluster)
 
 
 def check_run_cluster(inputs: Sequence[str], output: str, settings: Mapping[str, Any]) -> None:

@@ -28,6 +28,7 @@ from kazoo.handlers.threading import SequentialThreadingHandler
 
 from loggos.base.limits import CONNECT_TRIES_SHORT
 from loggos.client.timeouts import now_s
+from loggos.security.kazoo_tls import REJECTION_S
 
 PROBE_SHARE = 1 / 12  # of the session timeout: the wait before a `srvr` probe, and also the probe's timeout
 CONNECT_SHARE = 1 / 6  # of the session timeout: for connecting to a server, and again for resuming the session
@@ -54,7 +55,6 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
     def __init__(self, timeout_s: float, start_tls: Callable[[socket.socket], socket.socket] | None = None) -> None:
         super().__init__()
         self._start_tls = start_tls
-        self.tls_error: OSError | None = None  # why the latest TLS handshake failed
         self._hostname: str | None = None  # of the server that was last connected to
         self.timeout_s = timeout_s  # the session timeout
         self.resuming = False  # whether there is a session to resume
@@ -66,6 +66,11 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         self._hung_address: tuple[str, int] | None = None
         self._close_deadline_s: float | None = None
         self._command_timeout = threading.local()  # each thread's timeout for four-letter words
+
+    @property
+    def was_established(self) -> bool:
+        """Whether any server has accepted the session and its credentials so far."""
+        return self._established is not None
 
     def silence_s(self, sent_s: float) -> float:
         """Return for how many seconds since `sent_s` the server has sent nothing. Returns 0 if unread data is waiting."""
@@ -113,11 +118,7 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
         if self._start_tls is None:
             return connection
         connection.settimeout(timeout_s)
-        try:
-            return self._start_tls(connection)
-        except OSError as error:
-            self.tls_error = None if isinstance(error, TimeoutError) else error
-            raise
+        return self._start_tls(connection)
 
     def select(self, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None) -> Any:
         """Wait for kazoo's sockets, and record when the server last sent data.
@@ -130,6 +131,8 @@ class FailoverHandler(SequentialThreadingHandler):  # type: ignore[misc]  # kazo
             self._failures = 0
         elif self._socket is not self._established and self.resuming:
             timeout = self._connect_timeout_s(timeout)
+            if self._start_tls is not None and (self._established is None or self._failures > CONNECT_TRIES_SHORT):
+                timeout = max(timeout, REJECTION_S)  # or a wrong secret would look like a server that hangs
         ready = super().select(readers, writers, others, self._cap_timeout(timeout))
         if self._socket in ready[0]:
             self.received_s = now_s()

@@ -16,12 +16,13 @@ import re
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import (
+    AuthFailedError,
     ConnectionClosedError,
     ConnectionLoss,
     KazooException,
@@ -35,11 +36,11 @@ from kazoo.protocol.states import KazooState, KeeperState
 from loggos.base.limits import CLOSE_S
 from loggos.client.connection.failover import PROBE_SHARE, FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
-from loggos.client.connection.sign_in import read_listeners_znode, rejected_error, requires_tls
+from loggos.client.connection.sign_in import read_listeners_znode, rejected_error
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.timeouts import now_s as now_s
+from loggos.security.kazoo_tls import REJECTION_S, AdmissionCheck, check_times
 from loggos.security.profile import Profile
-from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
 
 T = TypeVar("T")
 UNKNOWN_OUTCOMES = (
@@ -51,7 +52,6 @@ UNKNOWN_OUTCOMES = (
     KazooTimeoutError,
 )
 _VERSION = re.compile(r"Zookeeper version: (\d+)\.(\d+)")
-_SIGN_IN_S = 10.0  # a server delays its rejection of a wrong secret
 _SILENCE_SHARE = PROBE_SHARE / 2  # of the session timeout; shorter, since data may have arrived just after the request
 _DISCONNECT_SHARE = 1 / 3  # of the session timeout: after this much silence, disconnect without a probe
 
@@ -70,8 +70,10 @@ class ClientSession:
         logger: SessionLogger,
         profile: Profile | None = None,
         profile_source: Any = False,
+        digests: Sequence[str] = (),
     ) -> None:
         self.client = client
+        self.digests = digests  # the "user:secret" of each digest auth, if kazoo's own TLS options are used
         self.profile = profile
         self.profile_source = profile_source  # the file system's `profile` argument, which pickles without the secret
         # None if the user passed another handler, in which case hung servers are not detected.
@@ -82,6 +84,8 @@ class ClientSession:
         self.disconnects = 0  # connection losses, whether or not the session survived them
         self.connected = False
         self.closed = False
+        self.rejection = ""  # the error message, once the cluster has rejected the secret; the session is then closed
+        self._admission = AdmissionCheck(client, profile)
         self.listeners: set[Callable[[], None]] = set()  # called after each state change; they must not block
         self._requested_s = requested_s
         self._logger = logger
@@ -109,35 +113,46 @@ class ClientSession:
         return f"{self._logger.servers}, {'closed' if self.closed else 'connected' if self.connected else 'not connected'}"
 
     def start(self, timeout_s: float | None) -> None:
-        """Connect to a server. Raises ConnectError, and closes the session, if none responds within `timeout_s`."""
+        """Connect to a server. Raises ConnectError, and closes the session, if none admits this client within `timeout_s`."""
+        began_s = now_s()
         try:
             self.client.start_async()
-            if not self.wait_connected(None if timeout_s is None else now_s() + timeout_s):
-                raise self.connect_error(timeout_s)
+            for at_s in check_times(timeout_s):
+                if self.wait_connected(began_s + at_s):
+                    break
+                self.check_first_connection(at_s, is_last=at_s == timeout_s)
             self.confirm_sign_in()
         except BaseException:
             self.close()
             raise
 
-    def confirm_sign_in(self) -> None:
-        """On a secured cluster, wait until the server has accepted this client's credentials, or else raise ConnectError."""
-        if self.profile is not None:
-            read_listeners_znode(self.client, self.profile.user, max(self.operation_timeout_s, _SIGN_IN_S))
-
-    def connect_error(self, timeout_s: float | None) -> ConnectError:
-        """Return the exception for a first connection that was not established within `timeout_s`."""
+    def check_first_connection(self, waited_s: float, *, is_last: bool) -> None:
+        """Raise ConnectError if waiting longer for the first connection cannot help, or this check `is_last`. It may block."""
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
-        if self.profile is not None and self.client.client_state == KeeperState.AUTH_FAILED:
-            return rejected_error(self.profile.user)
-        if self._handler is not None and self._handler.tls_error is not None:
-            return ConnectError(f"cannot connect to {hosts}: {describe_tls_failure(self._handler.tls_error)}")
-        if self.profile is None and not self.client.use_ssl and requires_tls(self.client.hosts[0]):
-            return ConnectError(f"cannot connect to {hosts}: {NEEDS_PROFILE}")
-        reason = f" ({self._logger.reason})" if self._logger.reason else ""
-        return ConnectError(
-            f"no ZooKeeper-compatible server responded at {hosts} within {timeout_s:g} s{reason}: "
-            "check the addresses and that a quorum is running, or start a cluster with `loggos up`"
-        )
+        has_hung_up = self._logger.reason.startswith("connection dropped")  # probing a server that hangs would only cost time
+        if has_hung_up and (refusal := self._admission.refusal(is_last=is_last)):
+            raise ConnectError(f"cannot connect to {hosts}: {refusal}")
+        if is_last:
+            reason = f" ({self._logger.reason})" if self._logger.reason else ""
+            raise ConnectError(
+                f"no ZooKeeper-compatible server responded at {hosts} within {waited_s:g} s{reason}: "
+                "check the addresses and that a quorum is running, or start a cluster with `loggos up`"
+            )
+
+    def confirm_sign_in(self) -> None:
+        """With a profile, wait until the server has accepted this client's credentials, or else raise ConnectError."""
+        if self.profile is None:
+            return
+        try:
+            read_listeners_znode(self.client, self.profile.user, max(self.operation_timeout_s, REJECTION_S))
+        except ConnectError:
+            self.check_admitted()  # kazoo may have closed before the read, and then reports only that
+            raise
+
+    def check_admitted(self) -> None:
+        """Raise ConnectError if the cluster has rejected this client's secret, at the first connection or at a later one."""
+        if self.rejection:
+            raise ConnectError(self.rejection)
 
     def close(self, seconds: float = CLOSE_S) -> None:
         """End the session, so that the server deletes its ephemeral nodes. Waits up to `seconds` for the reply.
@@ -145,7 +160,7 @@ class ClientSession:
         Does nothing in a forked child, because the session belongs to the parent.
         """
         was_connected = self.connected
-        if self._mark_closed():
+        if self._mark_closed() or (self.rejection and not self.is_inherited):
             if self._handler is not None:
                 self._handler.set_close_deadline(seconds)
                 if not was_connected:
@@ -188,6 +203,12 @@ class ClientSession:
         return True
 
     def _on_state(self, state: str) -> None:
+        if self.client.client_state == KeeperState.AUTH_FAILED and self.uses_tls and not self.closed:
+            # kazoo never connects again, so every wait for a connection must end.
+            self.rejection = str(rejected_error(self.profile.user if self.profile else "in auth="))
+            if self._handler is not None and self._handler.was_established:
+                self._logger.warning("%s; then connect again", self.rejection)
+            self._mark_closed()
         with self.changed:
             self.connected = state == KazooState.CONNECTED and not self.closed
             self.disconnects += not self.connected
@@ -208,6 +229,11 @@ class ClientSession:
             listener()
 
     @property
+    def uses_tls(self) -> bool:
+        """Whether the session uses TLS, through a profile or through kazoo's own options."""
+        return self.profile is not None or bool(self.client.use_ssl)
+
+    @property
     def is_inherited(self) -> bool:
         """Whether the session was inherited from a parent process through a fork."""
         return os.getpid() != self._process
@@ -217,6 +243,7 @@ class ClientSession:
         if self.is_inherited:
             raise ConnectError("this connection belongs to the parent process: call loggos.connect() again after a fork")
         if self.closed:
+            self.check_admitted()
             raise ConnectError("this connection is closed: call loggos.connect() to open another")
 
     def wait_connected(self, deadline_s: float | None) -> bool:
@@ -272,6 +299,7 @@ class ClientSession:
         if self.client.use_ssl and "whitelist" in text:
             with suppress(ConnectError):  # Apache ZooKeeper has no such znode
                 return read_listeners_znode(self.client, "the given user", self.operation_timeout_s)
+            self.check_admitted()
         return text
 
     def supports_containers(self) -> bool:
@@ -337,6 +365,9 @@ class ClientSession:
             return pending.get(timeout=0)
         except UNKNOWN_OUTCOMES as error:
             raise outcome_unknown(type(error).__name__) from error
+        except AuthFailedError:
+            self.check_admitted()
+            raise
 
     # --- hung servers -----------------------------------------------------------------------------------------------------------
 

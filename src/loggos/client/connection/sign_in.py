@@ -1,9 +1,6 @@
-"""Helpers that check whether a secured cluster has accepted a ZooKeeper client's credentials, and whether a port requires TLS."""
+"""Helpers that check whether a secured cluster has accepted a ZooKeeper client's credentials."""
 
 from __future__ import annotations
-
-import socket
-from typing import Final
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, KazooException
@@ -13,9 +10,6 @@ from kazoo.protocol.states import KeeperState
 
 from loggos.client.errors import ConnectError
 from loggos.client.listener_discovery import LISTENERS
-from loggos.security.tls_errors import TLS_ALERT
-
-_PROBE_TIMEOUT_S: Final = 1.0
 
 
 def read_listeners_znode(client: KazooClient, user: str, timeout_s: float) -> str:
@@ -37,13 +31,3 @@ def read_listeners_znode(client: KazooClient, user: str, timeout_s: float) -> st
 def rejected_error(user: str) -> ConnectError:
     """Return the error for a wrong user or secret."""
     return ConnectError(f"the cluster rejects the user {user} or its secret: check the profile, or ask for `loggos user rotate`")
-
-
-def requires_tls(address: tuple[str, int]) -> bool:
-    """Return whether the port refuses a plain ZooKeeper request with a TLS alert."""
-    try:
-        with socket.create_connection(address, _PROBE_TIMEOUT_S) as connection:
-            connection.sendall(b"ruok")
-            return connection.recv(len(TLS_ALERT)) == TLS_ALERT
-    except OSError:
-        return False

@@ -124,6 +124,12 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Pickle the file system with its effective address and user, because the receiver's environment variables may differ."""
         return partial(type(self), **self._settings), (self.cluster,)
 
+    def to_dict(self, **options: Any) -> dict[str, Any]:
+        """Return the arguments for `from_dict` and `to_json`. A profile that came from a file is given by its path."""
+        if isinstance(source := self.storage_options.get("profile"), ProfileFile):
+            self.storage_options["profile"] = source.path
+        return dict(super().to_dict(**options))
+
     def __eq__(self, other: object) -> bool:
         return isinstance(other, LoggosFileSystem) and (self.cluster, self._settings) == (other.cluster, other._settings)
 

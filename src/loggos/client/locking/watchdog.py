@@ -178,5 +178,6 @@ class LockWatchdog:
         except OutcomeUnknown:
             return  # it stays at the head, and the loop waits for a connection
         except (KazooException, LoggosError):
-            _LOGGER.exception("cannot delete a lock node under %s; it will be deleted when this session ends", parent)
+            if not self.session.rejection:  # which the session has logged
+                _LOGGER.exception("cannot delete a lock node under %s; it will be deleted when this session ends", parent)
         self._pending_removals.popleft()

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from loggos.client.errors import ConnectError
 from loggos.client.streams.librdkafka import AdminClient, ConfigResource, KafkaError, KafkaException, TopicCollection, new_client
 from loggos.client.streams.records import TopicError
+from loggos.security.kafka_settings import SignInErrors
 
 LOOKUP_S: Final = 5.0  # after this time the next attempt starts afresh, usually with another broker
 _SLICE_S: Final = 0.1  # how soon a wait notices that its owner is closed
@@ -46,9 +47,11 @@ class TopicLookup:
         self._closed = closed
         self._admin: Any = None
         self.servers = ""  # those that the admin client was started with
+        self.errors = SignInErrors()  # a consumer with the same settings may report to it too
 
     def state(self, topic: str, timeout_s: float = LOOKUP_S) -> TopicState | None:
         """Return the topic's id and partition count, or None if it does not exist. Raises LookupTimeout or TopicError."""
+        self._check_admitted(topic)
         try:
             futures = self._client().describe_topics(TopicCollection([topic]), request_timeout=timeout_s)
             found = self._result(futures[topic], timeout_s)
@@ -61,8 +64,17 @@ class TopicLookup:
             if error_of_kafka.code() in _PERMANENT:
                 raise TopicError(f"cannot use topic {topic!r}: {error_of_kafka.str()}") from None
             self.close()
-            raise LookupTimeout(f"no broker at {self.servers} described topic {topic}: {error_of_kafka.str()}") from None
+            self._check_admitted(topic)
+            reason = self.errors.distrust or error_of_kafka.str()
+            raise LookupTimeout(f"no broker at {self.servers} described topic {topic}: {reason}") from None
+        self.errors.distrust = ""
         return TopicState(str(found.topic_id), len(found.partitions))
+
+    def _check_admitted(self, topic: str) -> None:
+        """Raise TopicError if a broker has rejected the secret since the last check."""
+        if rejection := self.errors.rejection:
+            self.errors.rejection = ""
+            raise TopicError(f"cannot use topic {topic!r}: {rejection}") from None
 
     def max_message_bytes(self, topic: str) -> int | None:
         """Return the topic's `max.message.bytes`, or None if the brokers do not reveal it."""
@@ -94,13 +106,15 @@ class TopicLookup:
                 self.servers = self._find_servers()
             except ConnectError as error:
                 raise LookupTimeout(str(error)) from None
-            self._admin = new_client(AdminClient, self.servers, {"log_level": 0, **self._settings, **_PASSIVE})
+            settings = {"log_level": 0, "error_cb": self.errors, **self._settings, **_PASSIVE}
+            self._admin = new_client(AdminClient, self.servers, settings)
         self._admin.poll(0)  # discards the connection errors that would otherwise pile up
         return self._admin
 
     def _result(self, future: Future[Any], timeout_s: float) -> Any:
         deadline = time.monotonic() + timeout_s + 1.0  # librdkafka's own time-out comes first, with a better message
         while not wait([future], _SLICE_S).done:
-            if self._closed.is_set() or time.monotonic() > deadline:
+            self._admin.poll(0)
+            if self._closed.is_set() or self.errors.rejection or time.monotonic() > deadline:
                 raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
         return future.result()

@@ -261,6 +261,7 @@ class TopicReader(Generic[T]):
             "auto.offset.reset": "earliest" if self._group is None else self._start,
             "enable.auto.commit": self._group is not None,
             "enable.auto.offset.store": False,
+            "error_cb": self._lookup.errors,
         }
         needed = {"enable.partition.eof": True}  # shows that the first fetch from an empty partition was answered
         self._consumer = new_client(Consumer, self._lookup.servers, {**own, **self._settings, **needed})

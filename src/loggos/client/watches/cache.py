@@ -105,11 +105,12 @@ class WatchedCache(Generic[S]):
     async def _next(self, number: int) -> CacheEntry[S] | None:
         """Wait until the cached state of the watched znodes has a serial number above `number`, and return that cache entry.
 
-        Return None once the client is closed.
+        Return None once the client is closed. Raises ConnectError if the cluster has rejected the client's secret.
         """
         try:
             await self._notifier.wait_for(lambda: self._entry_matches(lambda entry: entry.number > number), None)
         except ConnectError:
+            self._context.session.check_admitted()
             return None
         return self._entry
 

@@ -47,6 +47,8 @@ class _Worker:
         given = theirs.fileno(), lifeline, self._heartbeat_file, self._stack
         begin = f"import sys; sys.path.insert(0, {_SOURCE!r}); from {worker.__name__} import main; main{(*given, scratch)}"
         environment = {**_DEFAULT_ENVIRONMENT, **os.environ, "TMPDIR": scratch}
+        if profile := environment.get("LOGGOS_PROFILE"):  # A worker and its streaming commands change their directory.
+            environment["LOGGOS_PROFILE"] = os.path.abspath(os.path.expanduser(profile))
         self.process = subprocess.Popen(
             [sys.executable, "-Pc", begin], stdin=subprocess.DEVNULL, stdout=2, pass_fds=given, env=environment, process_group=0
         )

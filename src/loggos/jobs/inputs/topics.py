@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
@@ -31,17 +31,34 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
         import confluent_kafka as kafka
     except ImportError:
         raise JobError("topics need a Kafka client: pip install 'loggos[streams]'") from None
-    from loggos.security.kafka_settings import librdkafka_settings
+    from loggos.security.kafka_settings import SignInErrors, librdkafka_settings
     from loggos.security.profile import find_profile
 
     settings = {"bootstrap.servers": urlsplit(url).netloc, "group.id": "loggos-job", "enable.auto.commit": False, "log_level": 0}
     settings |= {"enable.partition.eof": True, "auto.offset.reset": "error", "isolation.level": "read_committed"}
-    settings |= librdkafka_settings(find_profile())
+    errors = SignInErrors()
+
+    def on_error(error: Any) -> None:  # `poll` and `consume` call it, and pass its exception on
+        errors(error)
+        if reason := errors.rejection or errors.distrust:
+            raise InputError(f"{url} cannot be read: {reason}")
+
+    if profile := find_profile():
+        settings |= {**librdkafka_settings(profile), "error_cb": on_error}
     try:
         with closing(kafka.Consumer(settings)) as consumer:
             yield consumer, kafka
     except kafka.KafkaException as error:
         raise InputError(f"{url} cannot be read: {error.args[0].str()}; check its name, its offsets and the brokers") from None
+
+
+def _metadata(consumer: Any, kafka: Any, topic: str) -> Any:
+    """Return a topic's metadata. Each attempt is longer than the last, and between them a failed sign-in raises InputError."""
+    for timeout_s in (CONNECT_S / 16, CONNECT_S / 8, CONNECT_S / 4):
+        with suppress(kafka.KafkaException):
+            return consumer.list_topics(topic, timeout=timeout_s).topics[topic]
+        consumer.poll(0)
+    return consumer.list_topics(topic, timeout=CONNECT_S / 2).topics[topic]
 
 
 def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
@@ -55,7 +72,7 @@ def ranges(url: str, split_bytes: int) -> Iterator[InputRange]:
         raise JobError(f"{url}: a topic takes from, to and partition, each with a number")
     step = max(split_bytes // TOPIC_RECORD_BYTES, 1)
     with _consumer(url) as (consumer, kafka):
-        found = consumer.list_topics(topic, timeout=CONNECT_S).topics[topic]
+        found = _metadata(consumer, kafka, topic)
         if found.error is not None:
             raise kafka.KafkaException(found.error)
         for partition in [int(options["partition"])] if "partition" in options else sorted(found.partitions):

@@ -23,7 +23,7 @@ from kazoo.security import ACL, make_acl
 
 from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
 from loggos.jobs.records import JobError
-from loggos.security.kazoo_tls import kazoo_options
+from loggos.security.kazoo_tls import AdmissionCheck, check_times, kazoo_options
 from loggos.security.profile import Profile, find_profile
 
 ROOT: Final = "/loggos/jobs"
@@ -52,15 +52,32 @@ class ClusterBackend:
         options = kazoo_options(self._profile) if self._profile else {}
         try:
             self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET, **options)
-            self._client.add_listener(self._on_state_change)
-            self._client.start(connect_s)
-        except (KazooTimeoutError, ValueError):
+        except ValueError:
+            raise self._unreachable() from None
+        self._client.add_listener(self._on_state_change)
+        try:
+            self._connect(connect_s)
+        except BaseException:
+            self.close()
+            raise
+
+    def _connect(self, timeout_s: float) -> None:
+        """Wait for the first connection. Raises JobError after `timeout_s`, or as soon as the cluster refuses this client."""
+        admission = AdmissionCheck(self._client, self._profile)
+        began_s = time.monotonic()
+        connected = self._client.start_async()
+        for at_s in check_times(timeout_s):
+            if connected.wait(began_s + at_s - time.monotonic()):
+                return
             self._check_not_refused()
-            if options and (error := options["handler"].last_error):
-                raise JobError(f"TLS with the cluster at {cluster} failed: {error}: check that the profile is its own") from None
-            raise JobError(
-                f"cannot connect to a cluster at {cluster}: start one with `loggos up`, or name yours with --cluster"
-            ) from None
+            if refusal := admission.refusal(is_last=at_s == timeout_s):
+                raise JobError(f"cannot connect to {self.cluster}: {refusal}")
+        raise self._unreachable()
+
+    def _unreachable(self) -> JobError:
+        return JobError(
+            f"cannot connect to a cluster at {self.cluster}: start one with `loggos up`, or name yours with --cluster"
+        )
 
     def _on_state_change(self, _: str) -> None:
         # kazoo closes after AuthFailed, and from then on reports only that it is closed.
