@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import ipaddress
+import os
 import shlex
-from collections.abc import Callable
+import socket
+import ssl
+import stat
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -12,7 +19,7 @@ from typer import Argument, Option
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ProfileOption
-from loggos.cli.exit_codes import Situation
+from loggos.cli.exit_codes import Situation, warn
 from loggos.security.private_files import write_private
 
 if TYPE_CHECKING:
@@ -20,6 +27,7 @@ if TYPE_CHECKING:
 
 _TIMEOUT_S: Final = 5.0
 _SECTIONS: Final = {"kafka": ("Kafka", "streams"), "webhdfs": ("WebHDFS", "files")}
+_BY_ADDRESS: Final = "<property><name>hadoop.security.token.service.use_ip</name><value>false</value></property>"
 
 
 class Target:
@@ -30,7 +38,7 @@ class Target:
 
     def __init__(self, profile: Profile, directory: Path) -> None:
         self.profile = profile
-        self.directory = directory.resolve()
+        self.directory = Path(os.path.expanduser(directory)).resolve()
         self.zookeeper = ",".join(profile.cluster)
         self.credentials = f"{profile.user}:{profile.secret}"
 
@@ -46,6 +54,12 @@ class Target:
         """Write the trusted CAs as a PEM file, and return its path."""
         return self.write("ca.pem", self.profile.ca)
 
+    def zookeeper_hosts(self) -> str:
+        """Return the ZooKeeper connection string. Raises ConfigError if the profile has no valid one."""
+        from loggos.cli.status import parse_cluster
+
+        return ",".join(self.checked(parse_cluster(self.zookeeper)))
+
     def addresses(self, service: str) -> list[str]:
         """Return the "host:port" of "kafka" or "webhdfs" on each node that responds. Raises CommandError if there is none."""
         from loggos.cli.probe import require_cluster
@@ -59,7 +73,28 @@ class Target:
             raise Situation.NO_SERVICE.error(
                 address=self.zookeeper, protocol=_SECTIONS[service][0], section=_SECTIONS[service][1]
             )
-        return [node[service] for node in nodes if service in node]
+        return self.checked([node[service] for node in nodes if service in node])
+
+    def checked(self, addresses: Sequence[str]) -> list[str]:
+        """Return the "host:port" `addresses`, after a warning for each one whose certificate a stock client will not accept.
+
+        Loggos's own clients verify a fixed name, so they also work through an address that the certificate lacks.
+        """
+        for address in addresses:
+            host = split_address(address)[0]
+            if reason := self.distrust(address, host):
+                fix = f"add {host} to security.names, or run `loggos secure update-profile`"
+                warn(f"the client will not accept the certificate of {address} ({reason}): {fix}")
+        return list(addresses)
+
+    def distrust(self, address: str, name: str) -> str:
+        """Return why the certificate at `address` is not valid for the host `name`, or "" if it is, or the node is down."""
+        try:
+            with socket.create_connection(split_address(address), _TIMEOUT_S) as plain:
+                self.profile.ssl_context().wrap_socket(plain, server_hostname=name).close()
+        except OSError as error:
+            return error.verify_message if isinstance(error, ssl.SSLCertVerificationError) else ""
+        return ""
 
 
 def _python_call(imports: str, assignment: str, **arguments: str) -> str:
@@ -75,11 +110,21 @@ def _properties(settings: dict[str, str]) -> str:
     return "\n".join(f"{name}={value}" for name, value in settings.items())
 
 
+def _java_properties(settings: dict[str, str]) -> str:
+    """Return settings as a properties file, which Java reads as Latin-1 with backslash escapes."""
+
+    def escaped(value: str) -> str:
+        units = memoryview(value.encode(f"utf-16-{sys.byteorder[0]}e", "surrogatepass")).cast("H")
+        return "".join(chr(unit) if " " <= chr(unit) <= "~" and chr(unit) != "\\" else f"\\u{unit:04x}" for unit in units)
+
+    return _properties({name: escaped(value) for name, value in settings.items()})
+
+
 def _kazoo(target: Target) -> str:
     return _python_call(
         "from kazoo.client import KazooClient",
         "client = KazooClient",
-        hosts=repr(target.zookeeper),
+        hosts=repr(target.zookeeper_hosts()),
         use_ssl="True",
         ca=repr(target.ca_file()),
         check_hostname="True",
@@ -91,11 +136,12 @@ def _zookeeper_java(target: Target) -> str:
     settings = {
         "zookeeper.clientCnxnSocket": "org.apache.zookeeper.ClientCnxnSocketNetty",
         "zookeeper.client.secure": "true",
+        "zookeeper.sasl.client": "false",  # or the client expects the address's reverse-DNS name in the certificate
         "zookeeper.ssl.trustStore.location": target.ca_file(),
         "zookeeper.ssl.trustStore.type": "PEM",
     }
-    usage = f'# Connect to {target.zookeeper}, then call addAuthInfo("digest", "{target.credentials}".getBytes())'
-    return f"{usage}\n{_properties(settings)}"
+    usage = f'# Connect to {target.zookeeper_hosts()}, then call addAuthInfo("digest", "{target.credentials}".getBytes())'
+    return f"{usage}\n{_java_properties(settings)}"
 
 
 def _librdkafka(target: Target) -> str:
@@ -134,7 +180,7 @@ def _kafka_python(target: Target) -> str:
 
 def _kafka_java(target: Target) -> str:
     module = "org.apache.kafka.common.security.scram.ScramLoginModule"
-    return _properties(
+    return _java_properties(
         {
             "bootstrap.servers": ",".join(target.addresses("kafka")),
             "security.protocol": "SASL_SSL",
@@ -161,17 +207,18 @@ def _hdfscli(target: Target) -> str:
 
 def _fsspec(target: Target) -> str:
     host, port = split_address(target.addresses("webhdfs")[0])
-    return _python_call(
+    call = _python_call(
         "import fsspec",
         "fs = fsspec.filesystem",
         protocol=repr("webhdfs"),
-        host=repr(host),
+        host=repr(f"[{host}]" if ":" in host else host),
         port=str(port),
         use_https="True",
         session_verify=repr(target.ca_file()),
         user=repr(target.profile.user),
         password=repr(target.profile.secret),
     )
+    return f"{call}\nfs.session.trust_env = False  # otherwise REQUESTS_CA_BUNDLE would replace the cluster's CA"
 
 
 def _hadoop(target: Target) -> str:
@@ -180,11 +227,19 @@ def _hadoop(target: Target) -> str:
 
     target.addresses("webhdfs")
     written = write_hadoop_credentials(LoggosFileSystem(target.zookeeper, profile=target.profile), target.directory)
+    for address in written.addresses:
+        host = split_address(address)[0]
+        with suppress(OSError, ValueError):  # Hadoop does not look up a host name
+            if ipaddress.ip_address(host) and target.distrust(address, name := socket.gethostbyaddr(host)[0]):
+                warn(f"Hadoop reaches {host} as {name}, which its certificate lacks: add the printed property to core-site.xml")
     lines = (
         f"# hdfs dfs -ls swebhdfs://{written.addresses[0]}/",
         "# The token is valid for 7 days. Run this command again to renew it.",
+        "# If Hadoop misses a node's reverse-DNS name in its certificate, add this to core-site.xml:",
+        f"# {_BY_ADDRESS}",
         f"export HADOOP_TOKEN_FILE_LOCATION={shlex.quote(str(written.token_file))}",
-        f"export HADOOP_CLASSPATH={shlex.quote(str(target.directory))}",
+        f'export HADOOP_CLASSPATH={shlex.quote(str(target.directory))}"${{HADOOP_CLASSPATH:+:$HADOOP_CLASSPATH}}"',
+        "export HADOOP_USER_CLASSPATH_FIRST=true  # or an ssl-client.xml in Hadoop's own configuration would be used",
     )
     return "\n".join(lines)
 
@@ -222,7 +277,7 @@ def client_config(
 
     The output holds the user's secret, so protect it like the profile.
 
-    Example: loggos client-config kafka-java --profile alice.profile > client.properties
+    Example: loggos client-config kafka-java --profile alice.profile
     """
     from loggos.security.profile import load_profile
 
@@ -230,4 +285,8 @@ def client_config(
         raise ConfigError(f"there are no settings for {client!r}: choose from {', '.join(CLIENTS)}")
     if profile is None:
         raise ConfigError("the settings are made from a profile: name one with --profile or LOGGOS_PROFILE")
-    print(CLIENTS[client.lower()](Target(load_profile(profile), directory or Path(f"{profile.expanduser()}.d"))))
+    print(CLIENTS[client.lower()](Target(load_profile(profile), directory or Path(f"{profile}.d"))))
+    with suppress(OSError):
+        mode = os.fstat(sys.stdout.fileno()).st_mode
+        if stat.S_ISREG(mode) and mode & stat.S_IROTH and client.lower() != "hadoop":
+            warn("every user of this machine can read the secret in the output file: run `chmod o=` on it")
