@@ -18,11 +18,13 @@ from typing import NamedTuple
 
 import certifi
 import pytest
+from msgspec.structs import replace
 
 from loggos.cli.client_config import CLIENTS
 from loggos.cli.grants import make_grants
 from loggos.cli.main import build_app
-from tests.cli.kit import DEADLINE_S, environment
+from loggos.security.certificates import create_authority
+from tests.cli.kit import DEADLINE_S, LOGGOS, environment
 from tests.client.files.servers import hadoop_in
 from tests.interop import kafka, zookeeper
 
@@ -227,3 +229,13 @@ def test_it_works_signed_in_and_is_rejected_without_credentials(row, secured, tm
     output = client.use(Run(anonymous.replace("SASL_SSL", "SSL"), name, tmp_path, is_signed_in=False))
     assert re.search(client.rejected, output) and VALUE not in output, output
     assert profile.secret not in secured.log()
+
+
+def test_it_warns_of_a_certificate_that_the_client_will_not_accept_and_of_a_readable_secret(secured, tmp_path):
+    replace(secured.admin, ca=create_authority("other", 1_700_000_000).certificate).save(tmp_path / "profile")
+    with (tmp_path / "settings").open("w") as output:
+        (tmp_path / "settings").chmod(0o644)
+        command = [*LOGGOS, "client-config", "kazoo", "--profile", tmp_path / "profile"]
+        done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, env=environment(), text=True, check=True)
+    certificate, mode = done.stderr.splitlines()
+    assert "will not accept the certificate" in certificate and "chmod o=" in mode

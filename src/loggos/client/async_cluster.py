@@ -85,7 +85,8 @@ async def _open(
         for at_s in check_times(seconds):
             if await cluster._context.driver.wait_connected(began_s + at_s):
                 break
-            await asyncio.to_thread(session.check_first_connection, at_s, is_last=at_s == seconds)
+            if session.was_dropped or at_s == seconds:
+                await asyncio.to_thread(session.check_first_connection, at_s, is_last=at_s == seconds)
         if session.profile is not None:
             await asyncio.to_thread(session.confirm_sign_in)
         warn_if_chroot_missing(session.client)

@@ -1,10 +1,12 @@
 """A profile: the file that gives a client the addresses of a secured cluster, its CA, and a user's name and secret.
 
-cluster = ["10.0.0.1:2181", "10.0.0.2:2181"]    # ZooKeeper addresses
-consoles = ["10.0.0.1:8080", "10.0.0.2:8080"]   # addresses of the admin API
-user = "alice"
-secret = "…"
-ca = "-----BEGIN CERTIFICATE-----…"             # or the path of a PEM file, relative to the profile
+It is TOML:
+
+    cluster = ["10.0.0.1:2181", "10.0.0.2:2181"]    # ZooKeeper addresses
+    consoles = ["10.0.0.1:8080", "10.0.0.2:8080"]   # addresses of the admin API
+    user = "alice"
+    secret = "…"
+    ca = "-----BEGIN CERTIFICATE-----…"             # or the path of a PEM file, relative to the profile
 """
 
 from __future__ import annotations

@@ -126,11 +126,15 @@ class ClientSession:
             self.close()
             raise
 
+    @property
+    def was_dropped(self) -> bool:
+        """Whether the latest connection attempt was refused or closed. A server that merely hangs is not worth a probe."""
+        return self._logger.reason.startswith("connection dropped")
+
     def check_first_connection(self, waited_s: float, *, is_last: bool) -> None:
         """Raise ConnectError if waiting longer for the first connection cannot help, or this check `is_last`. It may block."""
         hosts = ", ".join(f"{host}:{port}" for host, port in self.client.hosts)
-        has_hung_up = self._logger.reason.startswith("connection dropped")  # probing a server that hangs would only cost time
-        if has_hung_up and (refusal := self._admission.refusal(is_last=is_last)):
+        if self.was_dropped and (refusal := self._admission.refusal(is_last=is_last)):
             raise ConnectError(f"cannot connect to {hosts}: {refusal}")
         if is_last:
             reason = f" ({self._logger.reason})" if self._logger.reason else ""
