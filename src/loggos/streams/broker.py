@@ -136,7 +136,7 @@ class Broker(BaseLogListener):
         self._is_sweep_wanted = self._is_sweeping = False
         self.full_nodes: dict[int, None] = {}  # nodes whose disks are known to be full
         self.traffic = TrafficByTopic()
-        self.request_errors: Counter[tuple[str, Code]] = Counter()  # of Produce and Fetch, by API and error code
+        self.request_errors: Counter[tuple[str, int]] = Counter()  # of Produce and Fetch, by API and error code
         self.isr_shrinks = 0
         self.isr_expands = 0
         self.disk_writes = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from types import SimpleNamespace
 from typing import Any
 
@@ -21,6 +22,7 @@ class OnePartitionBroker:
         self.topics = topics
         self.partition = lambda topic, number: partition
         self.clock = SimpleNamespace(monotonic=lambda: 0.0)
+        self.request_errors = Counter()
 
 
 class Sent:

@@ -32,4 +32,4 @@ def audited(request: Request, action: str, *, changes_nothing: bool = False, **d
             audit(request, action, is_certain=False, **details)
         raise
     if not changes_nothing:
-        audit(request, action, **details)
+        audit(request, action, is_certain=True, **details)
