@@ -82,6 +82,11 @@ def test_an_impossible_length_is_refused_before_it_is_held(size: int) -> None:
         Read().reader.feed(HEAD.pack(size, 0, FrameType.PEER_MESSAGE))
 
 
+def test_a_tls_handshake_on_an_unsecured_node_is_named() -> None:
+    with pytest.raises(PeerError, match="it uses TLS, and this node is not secured"):
+        Read().reader.feed(bytes.fromhex("16030102000100 01fc"))
+
+
 def test_an_unknown_type_is_refused() -> None:
     good = joined([(FrameType.PEER_MESSAGE, b"x")])
     from crc32c import crc32c

@@ -2,9 +2,11 @@
 
 import asyncio
 import random
+import socket
 import ssl
 import time
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from itertools import pairwise
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -19,6 +21,7 @@ from loggos.host.tls import TlsConnection
 from loggos.security.certificates import create_authority, issue_certificate
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME, NodeContexts, OperatorCertificate, client_context
+from tests.balance.pool.books import virtual
 
 HOST = "127.0.0.1"
 DAY_S = 86_400
@@ -350,3 +353,73 @@ def test_handshakes_of_nodes_go_first_and_clients_get_half_of_the_time():
     node, first, second = run(main)
     assert [node[0], first[0], second[0]] == ["node", "first", "second"]
     assert second[1] - first[2] >= 0.01  # a lower bound only: a slow machine waits longer
+
+
+def test_a_pause_of_the_machine_during_a_handshake_does_not_shut_clients_out_for_as_long_again():
+    async def main():
+        loop = asyncio.get_running_loop()
+        pauses_s = []
+        queue = HandshakeQueue(loop, lambda: loop.time() + sum(pauses_s))
+        done = loop.create_future()
+        queue.add(lambda: pauses_s.append(3_600), is_node=False)
+        queue.add(lambda: done.set_result(None), is_node=False)
+        await asyncio.wait_for(done, 1)
+
+    virtual(main)
+
+
+def test_a_storm_of_handshakes_is_spread_over_many_loop_iterations(tmp_path):
+    async def main():
+        site = Site(tmp_path)
+        hello = ssl.MemoryBIO()
+        with pytest.raises(ssl.SSLWantReadError):
+            client_context(site.secrets.ca_bundle()).wrap_bio(ssl.MemoryBIO(), hello, server_hostname=HOST).do_handshake()
+        hello = hello.read()
+        accepted = [Echo() for _ in range(20)]
+        answered = [0]
+        async with site.listening(iter(accepted).__next__) as port:
+            with ExitStack() as stack:
+                for _ in accepted:  # all are waiting before the server reads the first
+                    stack.enter_context(socket.create_connection((HOST, port))).sendall(hello)
+                while answered[-1] < len(accepted):
+                    await asyncio.sleep(0)  # stands for a heartbeat
+                    answered.append(sum(each.transport._has_sent_hello for each in accepted if hasattr(each, "transport")))
+        return max(after - before for before, after in pairwise(answered))
+
+    assert run(main) <= 3  # timers and callbacks run in different phases of an iteration
+
+
+@pytest.mark.parametrize("is_enforced", [True, False])
+def test_the_traffic_between_nodes_holds_no_plain_text(tmp_path, is_enforced):
+    class Sender(asyncio.Protocol):
+        def connection_made(self, transport):
+            self.answer = asyncio.get_running_loop().create_future()
+            transport.write(b"payload")
+
+        def data_received(self, data):
+            self.answer.set_result(data)
+
+    async def main():
+        site = Site(tmp_path, is_enforced=is_enforced)
+        captured = bytearray()
+        relayed = asyncio.Event()
+
+        async def copy(reader, writer):
+            with closing(writer), suppress(ConnectionError):
+                while data := await reader.read(65_536):
+                    captured.extend(data)
+                    writer.write(data)
+
+        async def relay(reader, writer):
+            from_server, to_server = await asyncio.open_connection(HOST, port)
+            await asyncio.gather(copy(reader, to_server), copy(from_server, writer))
+            relayed.set()
+
+        async with site.listening(nodes_only=True) as port, await asyncio.start_server(relay, HOST, 0) as tap:
+            transport, sender = await site.network.connect(HOST, tap.sockets[0].getsockname()[1], Sender)
+            assert await sender.answer == b"payload"
+            transport.close()
+            await relayed.wait()
+        assert captured and b"payload" not in captured
+
+    run(main)

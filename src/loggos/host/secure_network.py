@@ -23,6 +23,7 @@ logger = logging.getLogger(__name__)
 NODE_HANDSHAKE_DEADLINE_S: Final = 10.0  # on a port for nodes, from connecting until the other side has shown its certificate
 NODE_HANDSHAKES_MAX: Final = 64  # on those ports; beyond it the oldest is closed, since a real node is quick
 DISTRUST_DELAY_S: Final = 2.0  # lets the last messages of a CA rotation arrive before the connections between nodes are closed
+CLIENT_WAIT_MAX_S: Final = 0.25  # a step that seems longer was interrupted, for example by a pause of the virtual machine
 _HANDSHAKE_RECORD: Final = 0x16
 _HTTP_METHODS: Final = (b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE", b"OPTI")
 _USE_HTTPS: Final = (
@@ -64,7 +65,7 @@ class HandshakeQueue:
         began_s = self._monotonic()
         (self._nodes or self._clients).popleft()()
         ended_s = self._monotonic()
-        self._clients_from_s = ended_s + (ended_s - began_s)
+        self._clients_from_s = ended_s + min(ended_s - began_s, CLIENT_WAIT_MAX_S)
         self._schedule()
 
 
@@ -277,6 +278,10 @@ def describe_tls_error(error: ssl.SSLError) -> str:
         return f"its certificate is not from this cluster's CA ({error.verify_message}): compare the secrets directories"
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return "it presented no certificate, and this port is for the cluster's nodes only"
+    if "CERTIFICATE_EXPIRED" in reason:
+        return "it finds that this node's certificate has expired: check both clocks, and security.certificate if that is set"
+    if reason == "UNSUPPORTED_PROTOCOL":
+        return "it offers only TLS versions before 1.2: upgrade it"
     if "ALERT_UNKNOWN_CA" in reason or "CERTIFICATE" in reason:
         return f"it does not accept this node's certificate ({reason.lower()}): give it the cluster's CA, and check the host name"
     return reason.lower().replace("_", " ")

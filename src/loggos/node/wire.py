@@ -160,6 +160,8 @@ class FrameReader:
         while end - offset >= HEAD.size:
             size, crc, kind = HEAD.unpack_from(buffer, offset)
             if not 5 <= size <= PEER_FRAME_BYTES_MAX:
+                if size >> 16 == 0x1603:  # how a TLS handshake begins
+                    raise PeerError("it uses TLS, and this node is not secured: add the [security] section here too")
                 raise PeerError(f"a peer frame has the invalid size of {size} bytes; the limit is {PEER_FRAME_BYTES_MAX}")
             if end - offset < size + 4:
                 self._wanted = size + 4

@@ -20,6 +20,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from loggos.security.authority import Authority
 
 AUTHORITY_VALID_DAYS: Final = 20 * 365
+# A CA's dates must suit the real time even if the clock that made it was wrong, because a rotation needs a valid CA.
+AUTHORITY_VALID_FROM: Final = datetime(2000, 1, 1, tzinfo=UTC)
+EARLIEST_REAL_TIME: Final = datetime(2026, 1, 1, tzinfo=UTC)
 CERTIFICATE_VALID_DAYS: Final = 90
 BACKDATED_DAYS: Final = 1  # so that a client whose clock is behind accepts a certificate that was just issued
 
@@ -31,8 +34,9 @@ def create_authority(cluster: str, now_s: float) -> Authority:
     # The key id makes the name unique, so that a client that trusts two CAs of one cluster picks the right one.
     label = cluster.encode("ascii", "replace").decode()[:32]
     name = _name(f"Loggos CA {label} {key_id.digest.hex()[:12]}")
+    until = max(datetime.fromtimestamp(now_s, UTC), EARLIEST_REAL_TIME) + timedelta(days=AUTHORITY_VALID_DAYS)
     certificate = (
-        _builder(name, name, key, now_s, AUTHORITY_VALID_DAYS)
+        _builder(name, name, key, AUTHORITY_VALID_FROM, until)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(signs_certificates=True), critical=True)
         .sign(key, hashes.SHA256())
@@ -50,8 +54,10 @@ def issue_certificate(authority: Authority, node: int, hosts: Iterable[str], now
     assert isinstance(issuer_key, ec.EllipticCurvePrivateKey)
     key = ec.generate_private_key(ec.SECP256R1())
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    now = datetime.fromtimestamp(now_s, UTC)
+    since = now - timedelta(days=BACKDATED_DAYS)
     certificate = (
-        _builder(_name(f"Loggos node {node}"), issuer.subject, key, now_s, CERTIFICATE_VALID_DAYS)
+        _builder(_name(f"Loggos node {node}"), issuer.subject, key, since, now + timedelta(days=CERTIFICATE_VALID_DAYS))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -68,17 +74,16 @@ def expiry_s(pem: bytes) -> float:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, now_s: float, valid_days: int
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, since: datetime, until: datetime
 ) -> x509.CertificateBuilder:
-    now = datetime.fromtimestamp(now_s, UTC)
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(days=BACKDATED_DAYS))
-        .not_valid_after(now + timedelta(days=valid_days))
+        .not_valid_before(since)
+        .not_valid_after(until)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
 

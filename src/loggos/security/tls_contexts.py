@@ -11,7 +11,8 @@ import os
 import re
 import ssl
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -68,12 +69,12 @@ class OperatorCertificate:
             return False
         return True
 
-    def _file_versions(self) -> list[tuple[int, int]]:
+    def _file_versions(self) -> list[tuple[int, int, int]]:
         try:
             found = [os.stat(path) for path in (self._certificate, self._key, self._ca) if path]
         except OSError:
             return []
-        return [(status.st_ino, status.st_mtime_ns) for status in found]
+        return [(status.st_ino, status.st_size, status.st_ctime_ns) for status in found]  # ctime also shows a chmod or chown
 
     def _load(self) -> None:
         from loggos.security.certificates import expiry_s
@@ -88,10 +89,16 @@ class OperatorCertificate:
             raise ConfigError(f"{what}: they must be PEM, belong together, and have no passphrase") from None
         except OSError as error:
             raise ConfigError(f"{what}: {error.filename or self._key}: {error.strerror}") from None
+        ca = "".join(f"{pem}\n" for pem in PEM_CERTIFICATE.findall(ca))  # never a key that is in the same file
+        if self._ca:
+            try:
+                client_context(ca)  # every profile gets this text, and must be able to load it
+            except (ssl.SSLError, ValueError):
+                raise ConfigError(f"cannot use the CA {self._ca}: the file must hold valid PEM certificates") from None
         if expires_s < self._wall_s():
             logger.warning("the certificate has expired", {"file": self._certificate, "why": "clients reject it: replace it"})
         self.context = context
-        self.ca = "".join(f"{pem}\n" for pem in PEM_CERTIFICATE.findall(ca))  # never a key that is in the same file
+        self.ca = ca
 
 
 class NodeContexts:
@@ -126,7 +133,7 @@ class NodeContexts:
         if not is_fresh or authorities != self._authorities:
             try:
                 self._issue(authorities)
-            except ConfigError as error:  # for example, a full disk; the next connection tries again
+            except ConfigError as error:  # for example, too many open files; the next connection tries again
                 logger.warning("the previous certificate stays in use", {"why": str(error)})
         if self._operator is None:
             return self._contexts
@@ -162,11 +169,9 @@ class NodeContexts:
         contexts = ContextSet(_context(is_server=True), _context(is_server=True), _context(is_server=False))
         try:
             pem = issue_certificate(authorities[0], self._node, self._hosts, now_s)
-            with tempfile.NamedTemporaryFile("w", dir=self._secrets.path) as file:  # `ssl` loads keys only from files
-                file.write(pem)
-                file.flush()
+            with _temporary_file(pem, self._secrets.path) as path:  # `ssl` loads keys only from files
                 for context in contexts:
-                    context.load_cert_chain(file.name)
+                    context.load_cert_chain(path)
         except (OSError, ValueError) as error:
             raise ConfigError(f"cannot issue a certificate from {self._secrets.path}: {error}") from None
         for context in (contexts.for_nodes, contexts.to_nodes):
@@ -180,6 +185,19 @@ class NodeContexts:
         self._issued_s = now_s
         if has_distrusted:
             self.on_distrust()
+
+
+@contextmanager
+def _temporary_file(text: str, directory: Path) -> Iterator[str]:
+    """Yield the path of a private file that holds `text`, and delete the file afterwards.
+
+    On Linux the file is in memory, so that a full disk prevents neither a start nor a renewal. Elsewhere it is in `directory`.
+    """
+    is_in_memory = hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd")
+    with open(os.memfd_create("loggos"), "w") if is_in_memory else tempfile.NamedTemporaryFile("w", dir=directory) as file:
+        file.write(text)
+        file.flush()
+        yield f"/proc/self/fd/{file.fileno()}" if is_in_memory else file.name
 
 
 def _context(*, is_server: bool) -> ssl.SSLContext:
