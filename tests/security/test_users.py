@@ -8,13 +8,15 @@ from hypothesis import strategies as st
 from loggos.app.access import SimulatedSecrets
 from loggos.base.errors import ConfigError
 from loggos.base.steps import run_steps
+from loggos.cli.grants import grants_still_allow, grants_to_revoke, make_grants
 from loggos.security.access import AccessControl, Client, SignInError
 from loggos.security.certificates import create_authority
-from loggos.security.credentials import Credential, hash_secret
+from loggos.security.credentials import Credential, ScramVerifier, hash_secret
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
 from loggos.security.profile import Profile, load_profile
 from loggos.security.state_machine import (
     AddUser,
+    AlterScram,
     ChangeGrants,
     Enforce,
     RemoveUser,
@@ -161,6 +163,59 @@ def test_guessing_is_slowed_and_counted():
 
     virtual(scenario)
     assert (site.access.failed_sign_ins, site.access.sign_ins) == (7, 1)
+
+
+def test_guessing_a_password_in_parallel_is_limited_and_locks_out_nobody_else():
+    site = Site()
+    site.run(AlterScram("weak", (ScramVerifier("SCRAM-SHA-256", b"", 4096, b"", b""),)), AddUser("a", (), credential(b"1")))
+    checks_s = []
+
+    def check(is_right):
+        checks_s.append(asyncio.get_running_loop().time())
+        return Principal("weak") if is_right else None
+
+    async def scenario():
+        def attempt(is_right, client=CLIENT):
+            return asyncio.ensure_future(site.access.sign_in_with(lambda: check(is_right), "weak", client))
+
+        began_s = asyncio.get_running_loop().time()
+        guesses = [attempt(False) for _ in range(100)]
+        outdated = [asyncio.ensure_future(site.access.sign_in("a", b"old", CLIENT)) for _ in range(100)]
+        lucky = attempt(True)
+        await asyncio.sleep(0.5)
+        assert not lucky.done(), "a right guess is not revealed before its turn"
+        await attempt(True, CLIENT._replace(host="10.0.0.10"))
+        await site.access.sign_in("a", b"1", CLIENT)
+        assert asyncio.get_running_loop().time() - began_s == pytest.approx(0.5)
+        errors = await asyncio.gather(*guesses, return_exceptions=True)
+        checked = [error for error in errors if isinstance(error, SignInError)]
+        assert 9 <= len(checked) <= 10  # 5 at once, and one per second
+        assert all("too many wrong passwords" in str(error) for error in errors if error not in checked)
+        await asyncio.gather(lucky, *outdated, return_exceptions=True)
+        assert (await attempt(True)).name == "weak"
+
+    virtual(scenario)
+    assert len(checks_s) <= 2 * 10 + 3 and site.access.failed_sign_ins >= 200
+
+
+@pytest.mark.parametrize(
+    ("granted", "revoked", "left", "is_still_allowed"),
+    [
+        ("read,write", "read", {"WRITE", "DESCRIBE_CONFIGS"}, False),
+        ("read,write", "write", {"READ", "DESCRIBE_CONFIGS"}, False),
+        ("read,write", "write,read", set(), False),
+        ("read,write", "read,Describe-Configs", {"WRITE"}, False),
+        ("read", "read", set(), False),
+        ("read", "write", {"READ", "DESCRIBE_CONFIGS"}, False),
+        ("all,read", "read", {"ALL"}, True),
+    ],
+)
+def test_revoking_an_operation_leaves_what_the_others_need(granted, revoked, left, is_still_allowed):
+    existing, named = (make_grants("a", "topics", "t", [each], is_exact=False, is_deny=False) for each in (granted, revoked))
+    removed = grants_to_revoke(existing, named, [revoked])
+    kept = [grant for grant in existing if grant not in removed]
+    assert {grant.operation.name for grant in kept} == left
+    assert (bool(removed) and grants_still_allow(kept, removed)) is is_still_allowed
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -15,7 +15,7 @@ from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import JsonOption
 from loggos.cli.tables import show
-from loggos.security.grants import CLUSTER_NAME, PATH_TYPES, WILDCARD, Grant, Operation, ResourceType
+from loggos.security.grants import ADMIN_ROLE, CLUSTER_NAME, PATH_TYPES, WILDCARD, Grant, Operation, Principal, ResourceType
 
 JOB_LEDGERS: Final = "/loggos/jobs"
 RESOURCES: Final = {
@@ -69,7 +69,7 @@ def make_grants(who: str, service: str, prefix: str, operations: Sequence[str], 
     for resource in RESOURCES[service]:
         name = _resource_name(service, resource, prefix)
         is_prefix = not is_exact and resource is not ResourceType.CLUSTER and name != WILDCARD
-        for word in [part.strip() for each in operations for part in each.split(",")] or default:
+        for word in _words(operations) or default:
             grants += [Grant(subject, resource, name, each, is_prefix, is_deny) for each in _operations(word, resource, is_deny)]
     if not grants:
         raise ConfigError(f"{service} has no operation {', '.join(operations)}: leave out --op, or name another")
@@ -91,17 +91,47 @@ def _resource_name(service: str, resource: ResourceType, prefix: str) -> str:
 
 
 def _operations(word: str, resource: ResourceType, is_deny: bool) -> tuple[Operation, ...]:
-    name = word.lower().replace("-", "_")
-    if name in _SHORTHANDS:
-        found = _SHORTHANDS[name].get(resource, ())
+    if word in _SHORTHANDS:
+        found = _SHORTHANDS[word].get(resource, ())
         if is_deny and resource is ResourceType.TOPIC:
             return found[:1]  # not DESCRIBE_CONFIGS, which the other shorthand needs too
         return found
     try:
-        return (Operation[name.upper()],)
+        return (Operation[word.upper()],)
     except KeyError:
         known = ", ".join(operation.name.lower() for operation in Operation)
         raise ConfigError(f"there is no operation {word!r}: choose from {known}") from None
+
+
+def grants_to_revoke(existing: Sequence[Grant], named: Sequence[Grant], operations: Sequence[str]) -> list[Grant]:
+    """Return those of the `existing` grants that `loggos revoke` removes, for whatever host they are.
+
+    `named` are the grants that the command line stands for, and `operations` are its --op values. On topics, both "read" and
+    "write" include DESCRIBE_CONFIGS, so it stays while one of them does, unless `operations` names it.
+    """
+    if not operations:
+        targets = {replace(each, operation=Operation.ALL) for each in named}
+        return [each for each in existing if replace(each, operation=Operation.ALL, host="") in targets]
+    removed = [each for each in existing if replace(each, host="") in named]
+    if "describe_configs" in _words(operations):
+        return removed
+    kept = set(existing).difference(removed)
+    needed = {
+        replace(each, operation=Operation.DESCRIBE_CONFIGS)
+        for each in kept
+        if each.resource is ResourceType.TOPIC and each.operation in (Operation.READ, Operation.WRITE)
+    }
+    return [each for each in removed if each not in needed]
+
+
+def grants_still_allow(kept: Sequence[Grant], removed: Sequence[Grant]) -> bool:
+    """Return whether the `kept` grants of the same subject allow an operation that a `removed` one did, as a wider one does."""
+    rights = Principal("", grants=tuple(each for each in kept if each.subject == removed[0].subject))
+    return any(rights.allows(each.operation, each.resource, each.name) for each in removed)
+
+
+def _words(operations: Sequence[str]) -> list[str]:
+    return [word.strip().lower().replace("-", "_") for each in operations for word in each.split(",")]
 
 
 def grant(
@@ -133,6 +163,9 @@ def grant(
     api.call("grants/change", add=grants)
     if kind == "role" and not any(name in user["roles"] for user in users):
         warn(f"no user has the role {name} yet")
+    roles = [name] if kind == "role" else next((user["roles"] for user in users if user["name"] == name), [])
+    if ADMIN_ROLE in roles:
+        warn(f"this grant has no effect on {who}, because the role {ADMIN_ROLE} may do everything")
     _show("granted", grants)
 
 
@@ -156,15 +189,13 @@ def revoke(
     named = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
     api = secured_admin_client(profile, console, secrets)
     existing = msgspec.convert(api.call("grants/list"), list[Grant])
-    if operations:
-        removed = [each for each in existing if each in named]
-    else:
-        targets = [replace(each, operation=Operation.ALL) for each in named]
-        removed = [each for each in existing if replace(each, operation=Operation.ALL, host="") in targets]
+    removed = grants_to_revoke(existing, named, operations or ())
     if not removed:
         raise CommandError(Situation.NOT_FOUND, f"{who} has no such grant. List what exists with `loggos grants`")
     api.call("grants/change", remove=removed)
     _show("revoked", removed)
+    if not deny and grants_still_allow([each for each in existing if each not in removed], removed):
+        warn(f"another grant of {who} still allows this: see `loggos grants`")
 
 
 def list_grants(

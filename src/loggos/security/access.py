@@ -17,6 +17,7 @@ from typing import Final, NamedTuple, Protocol
 from loggos.base.errors import ClientError, NotReadyError
 from loggos.security.credentials import hash_secret
 from loggos.security.grants import ADMIN_ROLE, ANONYMOUS, NO_RIGHTS, Operation, Principal, ResourceType
+from loggos.security.password_checks import PasswordChecks
 from loggos.security.state_machine import NODE_USER, UsersStateMachine
 
 logger = logging.getLogger(__name__)
@@ -107,6 +108,7 @@ class AccessControl:
         self.sign_ins = self.failed_sign_ins = self.denials = 0
         self._read_barrier = read_barrier
         self._failures: dict[str, int] = {}  # by client address, the oldest first
+        self._password_checks = PasswordChecks()
         if secrets is not None and (is_enforced or secrets.is_enforced()):
             self._enforce(secrets)
 
@@ -142,8 +144,17 @@ class AccessControl:
         A failed check is repeated once this node has applied the latest changes of users, because the user may just have been
         added on another node. If it fails again, SignInError is raised after a delay that slows down guessing. If this
         node could not catch up, NotReadyError is raised instead: the secret may be right, and clients give up after a rejection.
+        The same holds if a password was not checked, because too many wrong ones came from the client's address.
         """
+        has_password = self._has_password(user)
+        if has_password and not await self._password_checks.wait_for_turn(client.host, user):
+            self.failed_sign_ins += 1
+            why = "too many wrong passwords for this user came from this address"
+            logger.warning("audit sign-in failed", {"user": user, "why": why, "protocol": client.protocol, "client": client.host})
+            raise NotReadyError(f"{why}: stop the clients that send them")
         principal = verify()
+        if has_password and principal is None:
+            self._password_checks.record_failure(client.host, user)
         is_current = principal is not None or await self.catch_up()
         principal = principal or verify()
         if principal is None:
@@ -153,6 +164,15 @@ class AccessControl:
             raise SignInError("the user name or the secret is wrong: check the profile, or ask for `loggos user rotate`")
         self.record_sign_in(principal, client)
         return principal
+
+    def _has_password(self, user: str) -> bool:
+        """Return whether `user` has a password that a Kafka client chose, which may be guessed.
+
+        A generated secret cannot be guessed at any rate. Its check never waits, so that clients with an outdated secret do not
+        lock out those with the current one.
+        """
+        found = self.users.users.get(user)
+        return found is not None and not all(credential.sha256 for credential in found.credentials)
 
     async def catch_up(self) -> bool:
         """Wait until this process has applied every acknowledged change of users and grants. Return False if that fails."""

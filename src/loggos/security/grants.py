@@ -71,6 +71,11 @@ class Grant(Record, frozen=True, order=True):
     is_deny: bool = False
     host: str = ""
 
+    def __str__(self) -> str:
+        """The entry in words, for the audit log: "allow user:alice read on topic prefix orders"."""
+        what = f"{self.operation.name} on {self.resource.name}{' prefix' * self.is_prefix}".lower()
+        return f"{'deny' if self.is_deny else 'allow'} {self.subject} {what} {self.name}{self.host and f' from {self.host}'}"
+
     def covers(self, resource: ResourceType, name: str) -> bool:
         """Return whether this ACL entry matches the resource of type `resource` called `name`, exactly, by "*" or by prefix."""
         if resource is not self.resource:
