@@ -2,13 +2,17 @@
 
 import http.client
 import socket
+import ssl
 import stat
 from pathlib import Path
 
+import psutil
 import pytest
 from msgspec.structs import replace
 
 from loggos.base.addresses import split_address
+from loggos.base.errors import ConfigError
+from loggos.cli import grants, secure, users
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
 from loggos.console.api.calls import Right
@@ -16,6 +20,7 @@ from loggos.console.api.routes import ROUTES
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
 from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
+from loggos.security.profile import load_profile
 from tests.app.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 
@@ -89,6 +94,62 @@ def test_plain_http_is_pointed_to_https(secured):
     with socket.create_connection(split_address(secured.admin.consoles[0]), 60) as connection:
         connection.sendall(b"GET /health HTTP/1.0\r\n\r\n")
         assert b"requires TLS" in connection.recv(1000)
+
+
+def test_every_port_refuses_plain_text_and_all_but_the_client_ports_need_a_certificate(secured):
+    (node,) = secured.nodes
+    main = psutil.Process(node["pid"])
+    sockets = [each for process in (main, *main.children(recursive=True)) for each in process.net_connections("tcp")]
+    listening = {tuple(each.laddr) for each in sockets if each.status == psutil.CONN_LISTEN}
+    for_clients = {split_address(node[key].removeprefix("https://")) for key in ("zookeeper", "kafka", "webhdfs", "console")}
+    assert for_clients < listening and len(listening - for_clients) == 3  # peers, partition replicas and blocks
+    for address in listening:
+        with socket.create_connection(address, 60) as plain:
+            plain.sendall(b"ruok")
+            assert plain.recv(1) == b"\x15"  # a TLS alert
+    for address in listening - for_clients:
+        client = secured.admin.ssl_context().wrap_socket(socket.create_connection(address, 60), server_hostname=address[0])
+        with client, pytest.raises(ssl.SSLError, match="CERTIFICATE_REQUIRED"):
+            client.recv(1)
+
+
+def test_a_number_that_no_log_command_can_hold_is_refused(secured):
+    assert status_of(secured.admin, "members/token", lifetime_ms=10**30) == 400
+    assert status_of(secured.admin, "users/list") == 200
+
+
+def test_a_grant_for_an_administrator_is_reported_as_having_no_effect(secured, capsys):
+    secured.add_user("unbound", roles=("admin",))
+    grants.grant("unbound", "files", "/private", deny=True, profile=Path(secured.admin_path))
+    assert "has no effect on unbound" in capsys.readouterr().err
+    assert 'add="deny user:unbound all on file prefix /private"' in secured.log()
+
+
+def test_rotating_a_secret_updates_a_linked_profile_and_spares_that_of_another_cluster(secured, tmp_path):
+    former = replace(secured.add_user("linked", roles=("admin",)), cluster=("balancer:1",), consoles=("balancer:2",))
+    former.save(tmp_path / "target")
+    (tmp_path / "link").symlink_to("target")
+    users.rotate("linked", profile=tmp_path / "link", console=secured.admin.consoles[0])
+    rotated = load_profile(tmp_path / "target")
+    assert rotated == replace(former, secret=rotated.secret)
+    direct = [replace(each, consoles=secured.admin.consoles) for each in (former, rotated)]
+    assert [status_of(each, "users/list") for each in direct] == [401, 200]
+
+    foreign = replace(former, ca=create_authority("other", 1_700_000_000).certificate)
+    foreign.save(tmp_path / "foreign")
+    with pytest.raises(ConfigError, match="may be of another cluster"):
+        users.rotate("linked", output=tmp_path / "foreign", profile=Path(secured.admin_path))
+    assert load_profile(tmp_path / "foreign") == foreign and status_of(direct[1], "users/list") == 200
+
+
+def test_a_profile_with_an_outdated_ca_is_updated_from_a_file(secured, tmp_path):
+    current = secured.add_user("outdated")
+    path = tmp_path / "profile"
+    replace(current, cluster=("gone:1",), consoles=("gone:2",), ca=create_authority("old", 0).certificate).save(path)
+    with pytest.raises(ConfigError, match="holds no valid PEM certificate"):
+        secure.update_profile(path, current.consoles[0], ca=secured.data / "secrets" / "node1" / "enforced")
+    secure.update_profile(path, current.consoles[0], ca=Path(secured.ca_file))
+    assert load_profile(path) == current
 
 
 def test_three_nodes_share_users_and_keep_them_over_a_restart(tmp_path):

@@ -1,14 +1,19 @@
 """A running cluster is secured node by node, and its CA is rotated, with the commands of the manual."""
 
+import http.client
 import json
 import shutil
 import socket
+from contextlib import closing
 
 import pytest
 
+from loggos.cli.members_client import call_repeatable
 from loggos.client.admin_api import AdminClient, AdminError, node_profile
 from loggos.client.errors import ConnectError
 from loggos.node.feature_levels import NEWEST_LEVEL
+from loggos.security.basic_auth import format_basic
+from loggos.security.join_tokens import parse_token
 from loggos.security.profile import Profile, load_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.app.erasure.kit import files_in
@@ -84,15 +89,27 @@ def status_of(profile: Profile):
         return str(error)
 
 
+def webhdfs(cluster, profile, query, **headers):
+    address = cluster.nodes[0]["webhdfs"].removeprefix("https://")
+    with closing(http.client.HTTPSConnection(address, context=profile.ssl_context(), timeout=60)) as connection:
+        connection.request("GET", f"/webhdfs/v1/?{query}", headers=headers)
+        return json.load(connection.getresponse())
+
+
 def test_the_ca_is_rotated_on_three_nodes(tmp_path):
     with secured_cluster(tmp_path / "data", 3) as cluster:
         stolen = SecretsDirectory(shutil.copytree(cluster.data / "secrets" / "node3", tmp_path / "stolen"))
         admin = ["--profile", cluster.admin_path]
         assert "no rotation is in progress" in error_line("secure", "rotate-ca", "--finish", "--yes", *admin, code=1)
+        join_token = parse_token(cluster.api.call("members/token")["token"])
+        basic = format_basic(cluster.admin.user, cluster.admin.secret)
+        token = webhdfs(cluster, cluster.admin, "op=GETDELEGATIONTOKEN", Authorization=basic)["Token"]["urlString"]
+        with_token = f"op=GETHOMEDIRECTORY&delegation={token}"
         loggos("secure", "rotate-ca", *admin)
         both = load_profile(cluster.admin_path)
         assert cluster.api.call("security/start-rotation")["ca"] == both.ca, "repeating the step changes nothing"
         assert [len(node["authorities"]) for node in status_of(cluster.admin)] == [2, 2, 2]
+        assert webhdfs(cluster, both, with_token) == {"Path": "/user/admin"}
         loggos("secure", "rotate-ca", "--finish", "--yes", *admin)
 
         assert "its certificate is not accepted" in status_of(cluster.admin)
@@ -100,5 +117,9 @@ def test_the_ca_is_rotated_on_three_nodes(tmp_path):
         assert "secret is wrong" in status_of(Profile((), both.consoles, thief.user, thief.secret, both.ca))
         assert stolen.ca_bundle() not in load_profile(cluster.admin_path).ca
         eventually("all nodes have one CA", lambda: [len(node["authorities"]) for node in status_of(both)] == [1, 1, 1])
+        eventually("the delegation token is refused", lambda: "CA was replaced" in str(webhdfs(cluster, both, with_token)))
+        request = {"secret": join_token.secret, "claim": "machine", "address": both.consoles[0]}
+        with pytest.raises(AdminError, match="issued before the cluster's CA was replaced"):
+            call_repeatable(AdminClient(both.consoles, both), "members/join", **request)
         for number in (1, 2, 3):
             assert not [name for name, data in files_in(cluster.data / f"node{number}").items() if b"PRIVATE KEY" in data]

@@ -96,7 +96,7 @@ class Node:
         self.coordination.follow(self.member.roster)
         data_services = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
-        self.security = SecurityNodeService(context, security)
+        self.security = SecurityNodeService(context, security, fatal)
         self.services: list[NodeService] = [self.coordination, members, *data_services, self.membership, self.security]
         self.backups = BackupsNodeService(context)
         self.services.append(self.backups)

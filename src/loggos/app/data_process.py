@@ -140,7 +140,7 @@ class DataProcess:
         security = secure_process(self._arguments.config, self._env, users, log.read_barrier)
         access = security.access
         if access.is_enabled:
-            SecurityReports(log, KIND, security, self._arguments.config, self._env.entropy)
+            SecurityReports(log, KIND, security, self._env.entropy)
             log.subscribe(USERS, UsersListener(access))
             access.users_changed()
         metrics["security"] = MetricSet()

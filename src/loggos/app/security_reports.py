@@ -20,7 +20,6 @@ from loggos.app.access import ProcessSecurity
 from loggos.base.errors import ConfigError
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Entropy, Log
-from loggos.node.config import NodeConfig
 from loggos.node.log_listeners import BaseLogListener
 from loggos.security.authority import Authority
 from loggos.security.state_machine import USERS
@@ -56,8 +55,7 @@ class UnsecuredClient(msgspec.Struct, frozen=True):
 class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
     """The message in which one process of a node reports whether it uses TLS, and which CAs it trusts.
 
-    `mode` is "off", "mixed" (TLS is optional) or "enforced". `authorities` has the CAs' fingerprints, the signing CA's first. A
-    node's main process also reports its ZooKeeper and console addresses.
+    `mode` is "off", "mixed" (TLS is optional) or "enforced". `authorities` has the CAs' fingerprints, the signing CA's first.
     """
 
     id: int
@@ -65,8 +63,6 @@ class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
     mode: str
     authorities: tuple[str, ...] = ()
     clients: tuple[UnsecuredClient, ...] = ()
-    zookeeper: str = ""
-    console: str = ""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
@@ -78,11 +74,10 @@ class SecurityReports(BaseLogListener):
     `process` says whether it runs in a node's main process (CONTROL) or in its child process for bulk data (DATA).
     """
 
-    def __init__(self, log: Log, process: str, security: ProcessSecurity, config: NodeConfig, entropy: Entropy) -> None:
+    def __init__(self, log: Log, process: str, security: ProcessSecurity, entropy: Entropy) -> None:
         self._log = log
         self._process = process
         self._security = security
-        self._config = config
         self._entropy = entropy
         self._collecting: dict[int, Callable[[ProcessId, ProcessReport], None]] = {}
         log.subscribe(USERS, self)
@@ -148,9 +143,7 @@ class SecurityReports(BaseLogListener):
         mode = "enforced" if access.is_enforced else "mixed" if access.is_enabled else "off"
         fingerprints = tuple(authority.fingerprint for authority in tls.contexts.trusted()) if tls is not None else ()
         clients = self._clients() if inquiry.wants_clients else ()
-        config = self._config
-        addresses = (config.client_address, config.address_of(config.ports.console)) if self._process == CONTROL else ("", "")
-        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients, *addresses)
+        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients)
 
     def _clients(self) -> tuple[UnsecuredClient, ...]:
         counts = Counter[tuple[str, str, str]]()

@@ -165,7 +165,7 @@ def refresh_profile(api: AdminClient, path: Path, *, is_forced: bool = False) ->
     load balancer, is changed only if `is_forced`.
     """
     profile = load_profile(path)
-    current = with_addresses(profile, call_repeatable(api, "members/addresses"), is_forced=is_forced)
+    current = with_addresses(profile, call_repeatable(api, "security/client-settings")["nodes"], is_forced=is_forced)
     if current != profile:
         try:
             current.save(path.resolve())

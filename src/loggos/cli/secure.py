@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from typer import Argument, Option
 
@@ -14,6 +14,9 @@ from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import JsonOption, YesOption, command_group
 from loggos.cli.tables import show
+
+if TYPE_CHECKING:
+    from loggos.security.profile import Profile
 
 secure_app = command_group("Secure a running cluster, and rotate its certificate authority (CA).")
 
@@ -108,8 +111,8 @@ def rotate_ca(
     if finish and not yes:
         _confirm("Clients that do not trust the next CA will be unable to connect.")
     settings = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
-    if profile is not None and secrets is None:
-        _update(profile, {"ca": settings["ca"]})
+    if profile is not None and secrets is None and api.profile is not None:
+        _save(api.profile, settings["ca"], profile)
     if finish:
         print("The cluster trusts only the next CA. Remove the old one from each client with `loggos secure update-profile`.")
     else:
@@ -118,23 +121,58 @@ def rotate_ca(
 
 
 @secure_app.command("update-profile")
-def update_profile(profile: ProfileOption = None, console: ConsoleOption = "") -> None:
+def update_profile(
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    ca: Annotated[Path | None, Option(metavar="FILE", help="Trust this CA instead of the profile's: a node's ca.pem")] = None,
+) -> None:
     """Write the cluster's current addresses and CAs into a profile.
+
+    The addresses of nodes that are down are kept. A profile that names no node, for example only a load balancer, keeps its
+    addresses unless --console is given. After a restore, or a CA rotation that the profile has missed, add --ca.
 
     Example: loggos secure update-profile --profile alice.profile
     """
+    from msgspec.structs import replace
+
+    from loggos.cli.members_client import with_addresses
+    from loggos.client.admin_api import AdminClient
+
     if profile is None:
         raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")
-    _update(profile, secured_admin_client(profile, console).call("security/client-settings"))
+    api = secured_admin_client(profile, console)
+    assert api.profile is not None
+    if ca is not None:
+        api = AdminClient(api.consoles, replace(api.profile, ca=_read_ca(ca)))
+    settings = api.call("security/client-settings")
+    assert api.profile is not None
+    _save(with_addresses(api.profile, settings["nodes"], is_forced=bool(console)), settings["ca"], profile)
     print(f"Updated {profile}.")
 
 
-def _update(path: Path, settings: dict[str, Any]) -> None:
+def _read_ca(path: Path) -> str:
+    """Return the text of a PEM file with CA certificates. Raises ConfigError if it is anything else."""
+    import ssl
+
+    from loggos.security.profile import PROFILE_BYTES_MAX
+    from loggos.security.tls_contexts import client_context
+
+    try:
+        with open(path, encoding="ascii", errors="ignore") as file:
+            text = file.read(PROFILE_BYTES_MAX)
+        client_context(text)
+    except (ssl.SSLError, ValueError):
+        raise ConfigError(f"{path} holds no valid PEM certificate: name the ca.pem of a node's secrets directory") from None
+    except OSError as error:
+        raise ConfigError(f"cannot read the CA {path}: {error.strerror}: check the path and its permissions") from None
+    return text
+
+
+def _save(profile: Profile, ca: str, path: Path) -> None:
+    """Write `profile` with the trusted CAs `ca` to the file at `path`, or to its target if it is a symbolic link."""
     from msgspec.structs import replace
 
-    from loggos.security.profile import load_profile
-
-    replace(load_profile(path), **settings).save(path.expanduser())
+    replace(profile, ca=ca).save(path.expanduser().resolve())
 
 
 def _confirm(consequence: str) -> None:

@@ -6,7 +6,7 @@ import json
 import os
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 from typer import Argument, Option
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from loggos.security.profile import Profile
 
 user_app = command_group("Manage the users of a secured cluster, and write their profiles.")
+
+_FILE_NAME_CHARS_MAX: Final = 64  # the cluster rejects a longer user name, with a better message than the file system
 
 UserName = Annotated[str, Argument(metavar="NAME", help="Name of the user")]
 Roles = Annotated[
@@ -46,10 +48,11 @@ def add(
     """
     api = secured_admin_client(profile, console, secrets)
     path = _profile_path(name, output)
-    if path.exists():
+    if os.path.lexists(path):
         raise ConfigError(f"{path} already exists: name another file with --output")
-    blank = _blank_profile(api, name)
-    _save(blank, api.call("users/add", name=name, roles=roles or [])["secret"], path, as_json)
+    blank = _blank_profile(api, name, path)
+    _save(blank, api.call("users/add", name=name, roles=roles or [])["secret"], path)
+    _report(name, path, as_json)
 
 
 @user_app.command()
@@ -108,13 +111,13 @@ def rotate(
         return
     is_own = secrets is None and api.profile is not None and api.profile.user == name
     path = _profile_path(name, output or (profile if is_own else None))
-    if path.exists():
-        from loggos.security.profile import load_profile
-
-        if load_profile(path).user != name:
-            raise ConfigError(f"{path} is the profile of another user: name another file with --output")
-    blank = _blank_profile(api, name)
-    _save(blank, api.call("users/rotate", name=name, keep_old=keep_old)["secret"], path, as_json)
+    blank = _blank_profile(api, name, path)
+    # The caller's own secret stays valid until the next one is saved, so that a lost response or a full disk locks nobody out.
+    secret = api.call("users/rotate", name=name, keep_old=keep_old or is_own)["secret"]
+    _save(blank, secret, path)
+    if is_own and not keep_old:
+        api.call("users/retire", name=name)
+    _report(name, path, as_json)
 
 
 @user_app.command("set-roles")
@@ -134,25 +137,44 @@ def _profile_path(name: str, output: Path | None) -> Path:
 
     Call this before the user's secret is created, because a secret that cannot be saved is lost.
     """
-    path = output or Path(f"{name.replace('/', '_')}.profile")
-    if os.path.isdir(path) or not os.access(path.parent, os.W_OK | os.X_OK):
+    path = (output or Path(f"{name[:_FILE_NAME_CHARS_MAX].replace('/', '_')}.profile")).expanduser()
+    if os.path.isdir(path) or not os.access(os.path.dirname(os.path.realpath(path)), os.W_OK | os.X_OK):
         raise ConfigError(f"cannot write the profile {path}: name a file in a writable directory with --output")
     return path
 
 
-def _blank_profile(api: AdminClient, name: str) -> Profile:
-    """Return client settings for the user `name` with the cluster's current addresses and CAs. The caller adds the secret."""
-    from loggos.security.profile import Profile
+def _blank_profile(api: AdminClient, name: str, path: Path) -> Profile:
+    """Return client settings for the user `name` with the cluster's current addresses and CAs. The caller adds the secret.
 
-    access = api.call("security/client-settings")
-    return Profile(tuple(access["cluster"]), tuple(access["consoles"]), name, "", access["ca"])
-
-
-def _save(blank: Profile, secret: str, path: Path, as_json: bool) -> None:
+    If they will replace a profile at `path`, that one's load balancer is kept. Raises ConfigError if the file at `path` is not a
+    profile of this user and cluster, because it may hold the only copy of a secret.
+    """
     from msgspec.structs import replace
 
-    replace(blank, secret=secret).save(path)
+    from loggos.cli.members_client import with_addresses
+    from loggos.security.profile import load_profile
+
+    assert api.profile is not None
+    settings = api.call("security/client-settings")
+    blank = with_addresses(replace(api.profile, user=name, secret="", ca=settings["ca"]), settings["nodes"], is_forced=True)
+    if not os.path.lexists(path):
+        return blank
+    former = load_profile(path)
+    if former.user != name:
+        raise ConfigError(f"{path} is the profile of another user: name another file with --output")
+    if not former.shares_authority(blank):
+        raise ConfigError(f"{path} trusts another CA, so it may be of another cluster: delete it, or use --output")
+    return with_addresses(replace(former, ca=blank.ca), settings["nodes"])
+
+
+def _save(blank: Profile, secret: str, path: Path) -> None:
+    from msgspec.structs import replace
+
+    replace(blank, secret=secret).save(path.resolve())  # a symbolic link's target must not keep the old secret
+
+
+def _report(name: str, path: Path, as_json: bool) -> None:
     if as_json:
-        print(json.dumps({"user": blank.user, "profile": str(path.resolve())}))
+        print(json.dumps({"user": name, "profile": str(path.resolve())}))
     else:
-        print(f"Wrote the profile of {blank.user} to {path}. Use it with --profile or LOGGOS_PROFILE.")
+        print(f"Wrote the profile of {name} to {path}. Use it with --profile or LOGGOS_PROFILE.")

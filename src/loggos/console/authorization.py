@@ -6,7 +6,9 @@ Pages are open until security is enforced. The admin API always needs a user, un
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -23,6 +25,7 @@ from loggos.security.grants import CLUSTER_NAME, Operation, Principal, ResourceT
 
 API_PATH: Final = "/api/v1/"
 JSON: Final = "application/json"
+CATCH_UP_TIMEOUT_S: Final = 5.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
 _OPEN_COMMANDS: Final = ("ruok", "isro", "is_read_only", "srvr", "server_stats")
 _OPEN_PAGES: Final = {"/health", "/live", *(f"/commands/{name}" for name in _OPEN_COMMANDS)}
 _MONITOR_PAGES: Final = {"/", "/metrics", "/status", "/commands/mntr", "/commands/monitor"}
@@ -87,6 +90,8 @@ class Gateway:
             raise ApiError("the admin API of a secured node requires TLS: use https://", 403)
         if self._node.member.replica is None and route.right is not Right.ANYONE:
             raise NotReadyError("this node is still starting: try again, or use another node")
+        if route.right is Right.ADMIN and self._access.is_enabled and self._node.is_serving:
+            await self._require_current_users()
         principal = await self._admit(request, route.right)
         if route.right is not Right.ANYONE:
             admitted()
@@ -94,10 +99,25 @@ class Gateway:
             arguments = msgspec.json.decode(request.body or b"{}", type=route.arguments)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise ApiError(f"invalid arguments for {name}: {error}") from None
+        try:
+            msgspec.msgpack.encode(arguments)  # as log commands and messages between nodes are encoded
+        except OverflowError:
+            raise ApiError(f"invalid arguments for {name}: a number has more than 64 bits") from None
         result = await route.handler(Call(self._node, principal, request.client, admitted), arguments)
         if isinstance(result, bytes):
             return ConsoleResponse("application/octet-stream", result)
         return ConsoleResponse(JSON, msgspec.json.encode(result))
+
+    async def _require_current_users(self) -> None:
+        """Wait until this node has applied the latest changes of users. Raises NotReadyError if it cannot.
+
+        A node that lags behind can still forward commands to the leader, and must not do that for a removed administrator.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
+                if await self._access.catch_up():
+                    return
+        raise NotReadyError("this node has not caught up with the leader: try again, or use another node")
 
     async def _admit(self, request: ConsoleRequest, right: Right) -> Principal:
         """Return the client's identity. Raises SignInError or ApiError if it lacks the right."""

@@ -52,6 +52,11 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Return a client context that trusts only the profile's CAs, and checks host names."""
         return client_context(self.ca)
 
+    def shares_authority(self, other: Profile) -> bool:
+        """Return whether both profiles trust a common CA, which suggests that they are for the same cluster."""
+        own, others = (set(each.ssl_context().get_ca_certs(binary_form=True)) for each in (self, other))
+        return not own.isdisjoint(others)
+
     def save(self, path: Path | str) -> None:
         """Write the profile to a file that only its owner can read. Raises ConfigError if that fails.
 

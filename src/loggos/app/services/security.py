@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from loggos.app.access import ACCESS_METRICS, ProcessSecurity, UsersListener
 from loggos.app.proposals import Proposer
-from loggos.app.security_reports import CONTROL, DATA, ProcessId, ProcessReport, SecurityReports
+from loggos.app.security_reports import CONTROL, DATA, ProcessId, SecurityReports
 from loggos.app.services.base import NodeService, ServiceContext
+from loggos.base.errors import ConfigError
+from loggos.base.ids import Index
 from loggos.base.state_machine import Command
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.registrations.state_machine import RegistrationState
@@ -15,6 +18,7 @@ from loggos.node.replica import Replica
 from loggos.security.state_machine import USERS, UsersStateMachine
 
 PROPAGATION_TIMEOUT_S: Final = 2.0  # a process that is slower applies the change when it catches up
+_NOT_SECURED: Final = 'this cluster enforces security, but the node has none: set security.secrets and security.mode = "enforced"'
 
 
 class _LevelRequest(BaseLogListener):
@@ -30,11 +34,30 @@ class _LevelRequest(BaseLogListener):
         return self._replica.level < UsersStateMachine.LEVEL
 
 
+class _EnforcementGuard(BaseLogListener):
+    """A log listener that stops an unsecured node once it sees that its cluster enforces security (safety rule 34).
+
+    Otherwise a node that lost its [security] section would serve its data to everyone.
+    """
+
+    def __init__(self, users: UsersStateMachine, fatal: Callable[[BaseException], None]) -> None:
+        self._users = users
+        self._fatal = fatal
+
+    def batch_done(self, index: Index) -> None:
+        self.restored()
+
+    def restored(self) -> None:
+        if self._users.is_enforced:
+            self._fatal(ConfigError(_NOT_SECURED))
+
+
 class SecurityNodeService(NodeService):
     """The service that runs the state machine of users and grants on a node. `tls` is None if the node does not use TLS."""
 
-    def __init__(self, context: ServiceContext, security: ProcessSecurity) -> None:
+    def __init__(self, context: ServiceContext, security: ProcessSecurity, fatal: Callable[[BaseException], None]) -> None:
         self._context = context
+        self._fatal = fatal
         self._security = security
         self.access = security.access
         self.tls = security.tls
@@ -43,9 +66,10 @@ class SecurityNodeService(NodeService):
     def attach(self, replica: Replica) -> None:
         self._replica = replica
         self._proposer = Proposer(replica, USERS)
-        self.reports = SecurityReports(replica, CONTROL, self._security, self._context.config, self._context.env.entropy)
-        replica.subscribe(USERS, UsersListener(self.access))
-        self.access.users_changed()
+        self.reports = SecurityReports(replica, CONTROL, self._security, self._context.env.entropy)
+        listener = UsersListener(self.access) if self.access.is_enabled else _EnforcementGuard(self.machine, self._fatal)
+        replica.subscribe(USERS, listener)
+        listener.restored()
         if self.access.is_enabled:
             replica.subscribe(USERS, _LevelRequest(replica))
         self._context.metrics.add(ACCESS_METRICS, lambda: self.access)
@@ -56,16 +80,9 @@ class SecurityNodeService(NodeService):
         Raises the same errors as `Proposer.propose`.
         """
         result = await self._proposer.propose(command)
-        await self.ask_connected()
-        return result
-
-    async def ask_connected(self) -> dict[ProcessId, ProcessReport]:
-        """Make the processes of all connected nodes catch up with the replicated log.
-
-        Return the security status of those that did so within PROPAGATION_TIMEOUT_S.
-        """
         connected = {self._replica.node, *filter(self._replica.mesh.is_up, self._replica.mesh.links)}
-        return await self.reports.ask([each for each in self.processes() if each[0] in connected], PROPAGATION_TIMEOUT_S)
+        await self.reports.ask([each for each in self.processes() if each[0] in connected], PROPAGATION_TIMEOUT_S)
+        return result
 
     def processes(self) -> list[ProcessId]:
         """Return (node id, kind of process) for each process that must report its security status.

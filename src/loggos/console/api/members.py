@@ -12,7 +12,6 @@ import msgspec
 
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.console.api.joining import prepare_replacement, secrets_of
-from loggos.node.config import parse_address
 from loggos.node.membership.messages import MemberStatus
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
 from loggos.security.join_tokens import LIFETIME_MS, IssueToken, JoinToken, RevokeTokens
@@ -90,12 +89,6 @@ async def list_members(call: Call, arguments: Arguments) -> list[MemberView]:
     ]
 
 
-async def list_addresses(call: Call, arguments: Arguments) -> list[dict[str, str]]:
-    """Return each node's host, and its ZooKeeper and console addresses if known, so that a client can update its settings."""
-    members = await list_members(call, arguments)
-    return [{"host": parse_address(each.address)[0], "zookeeper": each.zookeeper, "console": each.console} for each in members]
-
-
 async def _find(call: Call, member: MemberId) -> MemberStatus | None:
     statuses = await call.node.membership.describe()
     return next((status for status in statuses if (status.node, status.joined) == (member.node, member.joined)), None)
@@ -167,7 +160,6 @@ async def revoke_tokens(call: Call, arguments: Arguments) -> dict[str, int]:
 
 ROUTES: Final = {
     "members/list": Route(Right.MONITOR, Arguments, list_members),
-    "members/addresses": Route(Right.USER, Arguments, list_addresses),
     "members/progress": Route(Right.MONITOR, MemberId, show_progress),
     "members/drain": Route(Right.ADMIN, Drain, drain),
     "members/cancel-drain": Route(Right.ADMIN, MemberId, cancel_drain),

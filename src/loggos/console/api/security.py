@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from loggos.app.access import NodeTls
 from loggos.app.security_reports import CONTROL, ProcessId, ProcessReport
-from loggos.base.errors import NotReadyError
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.console.api.members import list_members
 from loggos.console.api.users import change_and_audit
+from loggos.node.config import parse_address
 from loggos.node.feature_levels import level_not_active_error
 from loggos.security.authority import Authority
 from loggos.security.grants import ADMIN_ROLE
@@ -73,12 +74,14 @@ async def enforce(call: Call, arguments: Arguments) -> None:
 
 
 async def client_settings(call: Call, arguments: Arguments) -> dict[str, Any]:
-    """Return what a profile holds besides its user: the trusted CAs as PEM, and the addresses of the nodes that are up."""
+    """Return what a profile holds besides its user: the trusted CAs as PEM, and the nodes' addresses.
+
+    A node's ZooKeeper and console addresses are "" if it has not been connected lately. Its host is always known.
+    """
     ca = _tls(call).contexts.client_bundle()
-    reports = [report for process, report in sorted((await call.node.security.ask_connected()).items()) if report.console]
-    if not reports:
-        raise NotReadyError("no node has reported its addresses in time: check that the cluster has a leader")
-    return {"ca": ca, "cluster": [report.zookeeper for report in reports], "consoles": [report.console for report in reports]}
+    members = await list_members(call, arguments)
+    nodes = [{"host": parse_address(each.address)[0], "zookeeper": each.zookeeper, "console": each.console} for each in members]
+    return {"ca": ca, "nodes": nodes}
 
 
 async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:

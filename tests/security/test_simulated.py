@@ -1,0 +1,159 @@
+"""Users and members of simulated clusters, across snapshots, partitions and restarts."""
+
+import asyncio
+import dataclasses
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.app.build import Components
+from loggos.base.errors import ConfigError
+from loggos.console.authorization import API_PATH, JSON, Gateway
+from loggos.console.http_server import ConsoleRequest
+from loggos.node.config import SecurityConfig
+from loggos.node.state_machine_registry import StateMachineRegistry
+from loggos.security.access import Client
+from loggos.security.basic_auth import format_basic
+from loggos.security.credentials import Credential, hash_secret
+from loggos.security.grants import Grant, Operation, ResourceType
+from loggos.security.state_machine import AddUser, ChangeGrants, Enforce, RemoveUser, UsersStateMachine
+from loggos.sim.environment.hosts import SimEnvironment
+from loggos.sim.scenarios.cluster import SimCluster
+from loggos.sim.scenarios.recorder import LogRecorder
+from tests.node.kit import until
+from tests.node.membership.kit import simulate
+
+pytestmark = pytest.mark.slow
+
+CLIENT = Client("test", "10.0.0.9", True)
+CREDENTIAL = Credential(hash_secret(b"secret"))
+READS = Grant("user:eve", ResourceType.ZNODE, "/shared", Operation.READ)
+
+
+class Cluster(SimCluster):
+    mode = "mixed"
+
+    def config(self, host):
+        return replace(super().config(host), security=SecurityConfig(self.mode))
+
+    async def run(self, name, work):
+        """Return the result of `work(node)`, which runs as code of that node."""
+        results = []
+
+        async def main(env):
+            results.append(await work(self.nodes[name]))
+
+        await next(host for host in self.hosts if host.name == name).start(main, "work")
+        return results[0]
+
+    async def change(self, command):
+        await until(lambda: self.nodes["n1"].member.replica.leader in (1, 2))
+        await self.run("n1", lambda node: node.security.change(command))
+
+    async def status_of(self, name, user, route="users/list", body=b""):
+        request = ConsoleRequest(API_PATH + route, "", "POST", format_basic(user, "secret"), JSON, body, CLIENT)
+        return (await self.run(name, lambda node: Gateway(node).respond(request, None, lambda: None))).status
+
+
+def run_cluster(nodes, scenario):
+    """Run `scenario(cluster)` with node 1 or 2 as the leader, and return the errors that stopped nodes."""
+    with SimEnvironment(1) as world:
+        cluster = Cluster(world, nodes, Components(services=()), LogRecorder(world.loop.time))
+
+        def has_users(node):
+            return node.is_serving and node.member.replica.level >= UsersStateMachine.LEVEL
+
+        async def main():
+            for host in cluster.hosts:
+                cluster.start(host)
+            await until(lambda: len(cluster.nodes) == nodes and all(map(has_users, cluster.nodes.values())))
+            if cluster.nodes["n1"].member.replica.leader == 3:
+                world.network.isolate("n3")
+                await until(lambda: cluster.nodes["n1"].member.replica.leader in (1, 2))
+                world.network.heal()
+            await scenario(cluster)
+
+        world.run(main(), limit_s=600)
+        return [failure.error for failure in world.failures]
+
+
+def test_a_snapshot_from_the_leader_closes_the_connections_with_outdated_rights():
+    async def scenario(cluster):
+        await cluster.change(AddUser("eve", (), CREDENTIAL))
+        await cluster.change(ChangeGrants((READS,)))
+        lagging = cluster.nodes["n3"]
+        await until(lambda: READS in lagging.access.users.grants)
+        closed = []
+        lagging.access.track(lagging.access.verify("eve", b"secret", CLIENT), CLIENT, lambda: closed.append(True))
+        cluster.env.network.isolate("n3")
+        await asyncio.sleep(15)  # until its connections are closed, and nothing is queued for it
+        await cluster.change(ChangeGrants(remove=(READS,)))
+        for number in range(12):  # enough for a snapshot, and for the leader to drop the removal from its log
+            await cluster.change(ChangeGrants((replace(READS, subject=f"role:{number}", name="/".ljust(1000, "x")),) * 15))
+        assert not closed
+        cluster.env.network.heal()
+        await until(lambda: lagging.member.metrics.counters.get("snapshots_installed"))
+        assert closed and lagging.access.verify("eve", b"secret", CLIENT).grants == ()
+
+    assert run_cluster(3, scenario) == []
+
+
+def test_a_node_that_is_behind_neither_serves_a_removed_administrator_nor_rejects_an_added_one():
+    async def scenario(cluster):
+        await cluster.change(AddUser("former", ("admin",), CREDENTIAL))
+        await until(lambda: "former" in cluster.nodes["n3"].access.users.users)
+        engine = cluster.nodes["n3"].member.replica.engine
+        engine.pause_apply(True)
+        await cluster.change(AddUser("added", ("admin",), CREDENTIAL))
+        await cluster.change(RemoveUser("former"))
+        assert await cluster.status_of("n3", "former", "users/add", b'{"name": "back-door", "roles": ["admin"]}') == 503
+        assert "back-door" not in cluster.nodes["n1"].access.users.users
+        cluster.env.network.isolate("n3")
+        await until(lambda: not cluster.nodes["n3"].is_serving)
+        assert await cluster.status_of("n3", "added") == 503  # so the client asks the next node
+        assert [await cluster.status_of("n1", user) for user in ("added", "former")] == [200, 401]
+
+    assert run_cluster(3, scenario) == []
+
+
+def test_a_node_of_an_enforcing_cluster_does_not_run_without_its_security_section():
+    async def restart_unsecured(cluster):
+        await asyncio.sleep(1)
+        (host,) = cluster.hosts
+        host.crash()
+        cluster.mode = "off"
+        cluster.start(host)
+        await asyncio.sleep(5)
+
+    async def enforce_first(cluster):
+        await cluster.change(Enforce())
+        await restart_unsecured(cluster)
+
+    assert run_cluster(1, restart_unsecured) == [], "mixed mode can be undone"
+    error = run_cluster(1, enforce_first)[0]
+    assert isinstance(error, ConfigError) and "this cluster enforces security" in str(error)
+
+
+def test_a_joining_node_survives_a_snapshot_in_which_its_id_is_removed():
+    restored_slots = []
+
+    class RecordingRegistry(StateMachineRegistry):
+        def restore_steps(self, chunks, **options):
+            make_current = yield from super().restore_steps(chunks, **options)
+            return lambda: (make_current(), restored_slots.append(self.slot))
+
+    async def scenario(site):
+        first, second, third = await site.cluster(3)
+        third.host.crash()
+        await first.remove(3)
+        removed = first.replica.registry.slot
+        await first.write("enough for a snapshot", 100)
+        successor = site.machine()
+        successor.components = dataclasses.replace(successor.components, registry=RecordingRegistry)
+        record = successor.record = await first.add(successor.address)
+        successor.start()
+        await site.until_voters([first, second, successor], [1, 2, 3])
+        await successor.write("by the successor")
+        assert record.node == 3 and removed <= restored_slots[0] < record.joined and not successor.errors
+
+    simulate(scenario)
