@@ -1,6 +1,6 @@
 """Limits how fast a password can be guessed, however many connections the guesser opens.
 
-Delaying the answer to a failed sign-in is not enough: a guesser can take a missing answer for a failure, and go on with another
+Delaying the answer to a failed sign-in is not enough: a guesser can take a missing answer for a failure, and continue on another
 connection. So after a few failures the check itself must wait, whether the password is right or not.
 
 The limit holds for each pair of a client address and a user, so that a guesser locks out neither other users nor that user at
