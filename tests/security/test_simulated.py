@@ -102,12 +102,17 @@ def test_a_node_that_is_behind_neither_serves_a_removed_administrator_nor_reject
     async def scenario(cluster):
         await cluster.change(AddUser("former", ("admin",), CREDENTIAL))
         await until(lambda: "former" in cluster.nodes["n3"].access.users.users)
-        engine = cluster.nodes["n3"].member.replica.engine
-        engine.pause_apply(True)
+        await cluster.change(AddUser("other", ("admin",), CREDENTIAL))
+        await until(lambda: cluster.nodes["n3"].is_serving)
+        for name in ("n1", "n2"):  # node 3 receives nothing, but can still forward commands to the leader
+            cluster.env.network.cut(name, "n3")
+        removal = asyncio.ensure_future(cluster.change(RemoveUser("former")))
+        await until(lambda: "former" not in cluster.nodes["n1"].access.users.users)
+        assert cluster.nodes["n3"].is_serving
+        status = await cluster.status_of("n3", "former", "users/add", b'{"name": "back-door", "roles": ["admin"]}')
+        assert "back-door" not in cluster.nodes["n1"].access.users.users and status == 503
+        await removal
         await cluster.change(AddUser("added", ("admin",), CREDENTIAL))
-        await cluster.change(RemoveUser("former"))
-        assert await cluster.status_of("n3", "former", "users/add", b'{"name": "back-door", "roles": ["admin"]}') == 503
-        assert "back-door" not in cluster.nodes["n1"].access.users.users
         cluster.env.network.isolate("n3")
         await until(lambda: not cluster.nodes["n3"].is_serving)
         assert await cluster.status_of("n3", "added") == 503  # so the client asks the next node
