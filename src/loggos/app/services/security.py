@@ -67,7 +67,7 @@ class SecurityNodeService(NodeService):
         self._replica = replica
         self._proposer = Proposer(replica, USERS)
         self.reports = SecurityReports(replica, CONTROL, self._security, self._context.env.entropy)
-        listener = UsersListener(self.access) if self.access.is_enabled else _EnforcementGuard(self.machine, self._fatal)
+        listener = UsersListener(self.access) if self.access.is_enabled else _EnforcementGuard(self.access.users, self._fatal)
         replica.subscribe(USERS, listener)
         listener.restored()
         if self.access.is_enabled:
