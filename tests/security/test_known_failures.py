@@ -53,7 +53,7 @@ REPLAYED_BY = {
         "streams/kafka/test_sasl.py::test_scram_checks_the_nonce_but_admits_librdkafka_before_2_6_1",
     ],
     "Kafka KIP-368: a deleted user keeps its open connections": [
-        "streams/kafka/test_sasl.py::test_a_user_loses_its_connections_when_it_is_removed_or_changed",
+        "streams/kafka/test_sasl.py::test_a_user_loses_its_connections_when_it_or_its_secret_is_removed",
         "coordination/test_sign_in.py::test_a_removed_user_loses_its_connection_and_cannot_keep_its_locks",
         "interop/files/test_secured.py::test_a_connection_signs_in_once_and_a_download_ends_with_its_user",
     ],
