@@ -105,7 +105,8 @@ class Scene:
     async def reassign(self, *nodes):
         topic = SimpleNamespace(name="t", partitions=[SimpleNamespace(partition_index=0, replicas=nodes)])
         message = SimpleNamespace(allow_replication_factor_change=True, topics=[topic])
-        response = await alter_reassignments(self.brokers[1], SimpleNamespace(message=message))
+        request = SimpleNamespace(message=message, connection=SimpleNamespace(caller=None))
+        response = await alter_reassignments(self.brokers[1], request)
         return response["responses"][0]["partitions"][0]["error_code"]
 
     def block_replica_port(self, node, protocol):
