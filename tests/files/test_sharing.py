@@ -94,10 +94,10 @@ def test_removing_a_dead_node_drops_its_replicas_and_its_last_copies_only_with_c
     blocks = manager("abc", (1, 3), (3,))
     blocks.leave(3)
     assert not progress(blocks, 3).can_remove and progress(blocks, 3, accepts_loss=True).can_remove
-    blocks.drop_node(3, accepts_loss=False)
+    blocks.drop_node(3)
     assert [block.holders for block in blocks.all] == [(1,), (3,)]
     assert placement.replication_target(blocks.all[1], blocks.stores, ()) == 2
-    blocks.drop_node(3, accepts_loss=True)
+    blocks.abandon_last_copies(3)
     assert blocks.all[2].holders == () and blocks.member(3) is None
     blocks.join(3, 9, "d")
     assert blocks.stores[3] == DataNode(3, 9, "d", is_live=True, mode=AdminState.SERVICE)

@@ -86,7 +86,7 @@ class NodeRemoved(Event, frozen=True, tag="NodeRemoved"):
 
 
 class NodeDataAbandoned(Event, frozen=True, tag="NodeDataAbandoned"):
-    """Follows `NodeRemoved` if the operator has accepted the loss of the data that only this node had (safety rule 42)."""
+    """The operator has accepted the loss of the data that only this node had, as it is removed or replaced (safety rule 42)."""
 
     node: int
 

@@ -289,8 +289,7 @@ def replace(
     api = avoiding(session.api, session.members, member)
     if accept_loss and (loss := describe_loss(call_repeatable(api, "members/progress", **member_id(member)))):
         _confirm(f"Node {node} has the last copy of {loss}, which will be lost permanently.", yes)
-        warn(f"the last copy of {loss} is lost when the machine joins")
-        warn("a lost partition stays offline until you set unclean.leader.election.enable=true on its topic, or delete the topic")
+        warn(f"the last copy of {loss} is lost when the machine joins; `loggos fs fsck` then lists the damaged files")
     request = {"lifetime_ms": expires_minutes * 60_000, "replaces": member_id(member), "accept_loss": accept_loss}
     _print_join_command(call_repeatable(api, "members/token", **request), as_json)
     warn(f"run this on the machine that replaces node {node}; {_key_warning(node)}")

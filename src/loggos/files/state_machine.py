@@ -189,8 +189,10 @@ class FilesStateMachine(TableStateMachine):
                 self.leases.abandon_all(lambda lease: lease.node == node, stamps.wall_ms)
             case NodeDrainChanged(node, is_draining):
                 self.blocks.set_draining(node, is_draining=is_draining)
-            case NodeRemoved(node) | NodeDataAbandoned(node):
-                self.blocks.drop_node(node, accepts_loss=isinstance(event, NodeDataAbandoned))
+            case NodeRemoved(node):
+                self.blocks.drop_node(node)
+            case NodeDataAbandoned(node):
+                self.blocks.abandon_last_copies(node)
             case _:
                 return False
         return True

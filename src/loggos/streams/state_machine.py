@@ -25,7 +25,7 @@ from loggos.streams.groups.commands import Groups
 from loggos.streams.quotas.commands import Quotas
 from loggos.streams.topics.changes import TopicChanges
 from loggos.streams.topics.commands import DropTopic, Topics
-from loggos.streams.topics.node_removal import drop_node
+from loggos.streams.topics.node_removal import abandon_last_copies, drop_node
 from loggos.streams.transactions.commands import Transactions
 
 STREAMS = 3  # the id of the state machine
@@ -72,7 +72,10 @@ class StreamsMachine(TableStateMachine):
 
         Return whether it changed the state.
         """
-        if isinstance(event, NodeRemoved | NodeDataAbandoned):
-            drop_node(self.topics, event.node, accepts_loss=isinstance(event, NodeDataAbandoned))
+        if isinstance(event, NodeRemoved):
+            drop_node(self.topics, event.node)
+            return True
+        if isinstance(event, NodeDataAbandoned):
+            abandon_last_copies(self.topics, event.node)
             return True
         return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

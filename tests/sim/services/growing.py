@@ -149,9 +149,11 @@ class Site:
         machine.record = await self.first.call(lambda node: node.membership.add(machine.address, node=number))
         await self._start(machine)
 
-    async def replace(self, number):
+    async def replace(self, number, admit=None):
+        """`admit(node, address)` takes the place of the plain request to replace the member."""
         machine = self._machine()
-        machine.record = await self.first.call(lambda node: node.membership.replace(number, machine.address))
+        admit = admit or (lambda node, address: node.membership.replace(number, address))
+        machine.record = await self.first.call(lambda node: admit(node, machine.address))
         await self._start(machine)
 
     async def drain(self, number, **terms):

@@ -111,9 +111,9 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
 
 
 def test_a_token_replaces_the_node_with_a_last_copy_only_if_it_was_issued_with_consent():
-    async def join(node, sha256):
+    async def join(node, sha256, address):
         token = node.access.users.join_tokens.table[sha256]
-        return await admit(node, token, JoinRequest("secret", "claim", "successor:2185"))
+        return await admit(node, token, JoinRequest("secret", "claim", address))
 
     async def scenario(site):
         await site.configure(3)
@@ -121,11 +121,19 @@ def test_a_token_replaces_the_node_with_a_last_copy_only_if_it_was_issued_with_c
         await first.call(lambda node: node.security.change(IssueToken(b"plain", "ca", LIFETIME_MS, 3)))
         await first.call(lambda node: node.security.change(IssueToken(b"consent", "ca", LIFETIME_MS, 3, accepts_loss=True)))
         await site.create_topic("alone", 1, replicas=(3,))
+        await site.create_topic("shared", 1, replicas=(3, 1))
         site.machines[3].host.crash()
         await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
         with pytest.raises(ApiError, match=r"last copy of 1 partitions.*--accept-loss"):
-            await first.call(lambda node: join(node, b"plain"))
-        assert (await first.call(lambda node: join(node, b"consent"))).node == 3
+            await first.call(lambda node: join(node, b"plain", "successor:2185"))
+        await site.drain(3, reduce_replication=True, accept_loss=True)
+        await until(lambda: (3, 1) not in [row.replicas for row in site.topics.partitions], "the drain has begun")
+        await site.replace(3, lambda node, address: join(node, b"consent", address))
+        site.start_load("alone", "shared")
+        await site.settle()  # the lost partition accepts writes
+        progress = await site.progress(3)
+        assert not progress.is_draining and not progress.lost_partition_count
+        await site.verify()
 
     simulate(scenario)
 

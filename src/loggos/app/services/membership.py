@@ -46,12 +46,13 @@ class MembershipService(NodeService):
         """
         return await self._manager.add(address, wants_vote=wants_vote, node=node)
 
-    async def replace(self, node: int, address: str) -> MemberRecord:
+    async def replace(self, node: int, address: str, *, accepts_loss: bool = False) -> MemberRecord:
         """Give the id and the role of the member `node`, which is down, to the machine at the peer address `address`.
 
-        Return the cluster id and member list that this machine must save before it starts.
+        Return the cluster id and member list that this machine must save before it starts. With `accepts_loss`, the partitions
+        of which the member has the last copy continue without its records.
         """
-        return await self._manager.replace(node, address)
+        return await self._manager.replace(node, address, accepts_loss=accepts_loss)
 
     async def remove(self, node: int) -> None:
         """Remove a member, unless the remaining voters would have no working majority. Its data is not moved first."""

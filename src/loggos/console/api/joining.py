@@ -156,7 +156,9 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
         if current is None or not (current.joined == token.replaces_joined or is_successor):
             raise ApiError(f"node {token.replaces} was removed or replaced since the token was issued: {ANOTHER_TOKEN}", 409)
         if current.joined == token.replaces_joined:  # it may have gained last copies since the token was issued
-            await prepare_replacement(node, current, accepts_loss=token.accepts_loss)
+            await check_replaceable(node, current, accepts_loss=token.accepts_loss)
+            if current.node in node.placement.draining():  # the machine would inherit the drain
+                await node.placement.cancel_drain(current.node)
     elif token.address != request.address:
         added = next((member for member in members if member.address == token.address), None)
         if added is not None:
@@ -164,12 +166,12 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
             raise ApiError(f"this join token has already added node {added.node} at {added.address}: {hint}", 409)
     await node.security.change(ClaimToken(token.sha256, hash_secret(request.claim.encode()), request.address))
     if token.replaces:
-        return await node.membership.replace(token.replaces, request.address)
+        return await node.membership.replace(token.replaces, request.address, accepts_loss=token.accepts_loss)
     return await node.membership.add(request.address, wants_vote=request.wants_vote)
 
 
-async def prepare_replacement(node: Node, member: MemberStatus, *, accepts_loss: bool) -> None:
-    """Check that a joining machine may replace `member`, and cancel any drain of `member`, which the machine would inherit.
+async def check_replaceable(node: Node, member: MemberStatus, *, accepts_loss: bool) -> None:
+    """Check that a joining machine may replace `member`.
 
     Raises ApiError if `member` is running, or if it has the last copy of any data and `accepts_loss` is not set.
     """
@@ -181,8 +183,6 @@ async def prepare_replacement(node: Node, member: MemberStatus, *, accepts_loss:
         lost = f"{progress.lost_partition_count} partitions and {progress.lost_blocks} blocks"
         hint = f"bring it back, or run `loggos members replace {member.node} --accept-loss`"
         raise ApiError(f"node {member.node} has the last copy of {lost}: {hint}", 409)
-    if progress.is_draining:
-        await node.placement.cancel_drain(member.node)
 
 
 def shared_sections(node: Node) -> dict[str, dict[str, Any]]:

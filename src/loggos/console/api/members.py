@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
-from loggos.console.api.joining import prepare_replacement, secrets_of
+from loggos.console.api.joining import check_replaceable, secrets_of
 from loggos.node.membership.messages import MemberStatus
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
 from loggos.security.join_tokens import LIFETIME_MS, IssueToken, JoinToken, RevokeTokens
@@ -141,7 +141,7 @@ async def issue_token(call: Call, arguments: TokenRequest) -> dict[str, Any]:
     fingerprint = authorities[0].fingerprint
     replaced = arguments.replaces or MemberId(0, 0)
     if arguments.replaces is not None:
-        await prepare_replacement(node, await _require(call, replaced), accepts_loss=arguments.accept_loss)
+        await check_replaceable(node, await _require(call, replaced), accepts_loss=arguments.accept_loss)
     token = JoinToken(fingerprint, format_secret(node.env.entropy.token(SECRET_BYTES)))
     sha256 = hash_secret(token.secret.encode())
     command = IssueToken(sha256, fingerprint, arguments.lifetime_ms, replaced.node, replaced.joined, arguments.accept_loss)

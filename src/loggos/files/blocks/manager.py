@@ -176,19 +176,26 @@ class BlockManager:
             mode = AdminState.DECOMMISSION if is_draining else AdminState.SERVICE
             self.stores.put(replace(store, mode=mode, is_filling=not is_draining))
 
-    def drop_node(self, node: int, *, accepts_loss: bool) -> None:
+    def drop_node(self, node: int) -> None:
         """Mark a data node that has left the cluster as removed, and delete its replicas from the block metadata.
 
-        A block's last replica stays recorded unless `accepts_loss` is true. Either way, fsck reports the files that need such a
-        block.
+        A block's last replica stays recorded, and fsck reports the files that need it.
         """
         if node not in self.stores:
             return
         self.stores.put(DataNode(node, self.stores[node].epoch, mode=AdminState.DECOMMISSION, is_removed=True))
         for block in [each for each in self.all if node in each.holders or node in each.damaged]:
-            if accepts_loss or not placement.is_last_copy(block, node):
-                holders = _without(block.holders, node)
-                self.all.put(replace(block, holders=holders, damaged=_without(block.damaged, node), move=None, is_sealed=True))
+            if not placement.is_last_copy(block, node):
+                self._drop_replica(block, node)
+
+    def abandon_last_copies(self, node: int) -> None:
+        """Delete from the block metadata the last replicas that a removed or replaced node had. fsck still reports the files."""
+        for block in [each for each in self.all if placement.is_last_copy(each, node)]:
+            self._drop_replica(block, node)
+
+    def _drop_replica(self, block: Block, node: int) -> None:
+        holders = _without(block.holders, node)
+        self.all.put(replace(block, holders=holders, damaged=_without(block.damaged, node), move=None, is_sealed=True))
 
     def leave(self, node: int) -> None:
         """Mark a data node as not live."""

@@ -171,8 +171,11 @@ class MembershipManager:
             if planned != self._present and self.can_rely_on(planned.voters) and self._propose(planned):
                 return
 
-    def _propose(self, planned: MembershipDetails) -> bool:
-        """Propose the member list `planned` to the log, with a command that informs the state machines. Return whether it did."""
+    def _propose(self, planned: MembershipDetails, abandoned: tuple[int, ...] = ()) -> bool:
+        """Propose the member list `planned` to the log, with a command that informs the state machines. Return whether it did.
+
+        `abandoned` has the replaced nodes whose last copies are given up.
+        """
         replica = self._replica
         if replica.writes_stopped:
             return False
@@ -181,7 +184,8 @@ class MembershipManager:
             if not replica.engine.in_flight():
                 replica.engine.propose(encode_batch(replica.next_stamps(), ()))
             return False
-        command = ChangeNodes(planned.nodes, tuple(info.node for info in self._present.nodes if planned.get(info.node) is None))
+        removed = tuple(info.node for info in self._present.nodes if planned.get(info.node) is None)
+        command = ChangeNodes(planned.nodes, removed, abandoned)
         runs = [encode_run(MEMBERS, NO_NODE, 0, command.encoded())] if MEMBERS in replica.registry.machines else []
         batch = encode_batch(replica.next_stamps(), runs)
         return replica.engine.change_members(planned.voters, planned.learners, planned.encode(), batch)
@@ -193,11 +197,12 @@ class MembershipManager:
         """
         if not self._may_change():
             return None
+        change = request.change
         try:
-            planned = self._present if request.change is None else self.make_planner().plan(request.change)
+            planned = self._present if change is None else self.make_planner().plan(change)
             if planned != self._present:
                 self._check_writable()
-                self._propose(planned)
+                self._propose(planned, (change.node,) if isinstance(change, Replace) and change.accepts_loss else ())
                 return None
         except CommandRejectedError as error:
             return Reply(request.number, str(error), may_pass=isinstance(error, TemporaryRefusalError))
@@ -255,14 +260,14 @@ class MembershipManager:
         """
         return self._record_for(address, await self._request(Add(address, wants_vote, node)))
 
-    async def replace(self, node: int, address: str) -> MemberRecord:
+    async def replace(self, node: int, address: str, *, accepts_loss: bool = False) -> MemberRecord:
         """Give the id and the role of the member `node`, which is down, to the machine at the peer address `address`.
 
         Return the cluster id and member list that this machine must save before it starts. Raises CommandRejectedError if the
         change is refused, and NotReadyError if its outcome is unknown.
         """
         info = await self._find(node)
-        return self._record_for(address, await self._request(Replace(node, info.joined, address)))
+        return self._record_for(address, await self._request(Replace(node, info.joined, address, accepts_loss)))
 
     async def remove(self, node: int) -> None:
         """Remove a member from the cluster without waiting for its data to move. It may be the leader or this node.

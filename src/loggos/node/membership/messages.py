@@ -39,11 +39,15 @@ class Add(msgspec.Struct, frozen=True, tag=1):
 
 
 class Replace(msgspec.Struct, frozen=True, tag=2):
-    """A request to give the id and the role of the member that joined in log slot `joined` to the machine at `address`."""
+    """A request to give the id and the role of the member that joined in log slot `joined` to the machine at `address`.
+
+    With `accepts_loss`, the data of which that member has the last copy is given up.
+    """
 
     node: int
     joined: int
     address: str
+    accepts_loss: bool = False
 
 
 class Remove(msgspec.Struct, frozen=True, tag=3):

@@ -168,11 +168,13 @@ class Fence(Command, frozen=True, tag=3):
 class ChangeNodes(Command, frozen=True, tag=4):
     """The command that replaces the list of nodes, and drops all that is recorded about the ids in `removed`.
 
+    `abandoned` has the ids that pass to another machine, if the operator has accepted the loss of their last copies.
     It needs feature level 5. The leader puts it into the log entry that changes the members, so both take effect together.
     """
 
     nodes: tuple[NodeInfo, ...]
     removed: tuple[int, ...]
+    abandoned: tuple[int, ...] = ()
 
 
 class StartDrain(Command, frozen=True, tag=10):
@@ -282,14 +284,21 @@ class MembersStateMachine(TableStateMachine):
                 self.nodes.put(info)
         for node in command.removed:
             self._drop_node(node)
+        for node in command.abandoned:
+            self._fence_node(node)  # so that the partitions do not continue on the machine that is being replaced
+            self.emit(NodeDataAbandoned(node))
         return len(self.nodes)
+
+    def _fence_node(self, node: int) -> None:
+        for registration in [each for each in self.registrations if each.node == node and not each.is_fenced]:
+            self.registrations.put(replace(registration, state=RegistrationState.FENCED, fence_reason=FenceReason.SILENT))
+            self.emit(RegistrationFenced(node, registration.kind, registration.epoch))
 
     def _drop_node(self, node: int) -> None:
         """Drop the registrations of a node that has left the cluster, and notify the other state machines."""
+        self._fence_node(node)
         for registration in [each for each in self.registrations if each.node == node]:
             self.registrations.drop(registration.key)
-            if not registration.is_fenced:
-                self.emit(RegistrationFenced(node, registration.kind, registration.epoch))
         self.emit(NodeRemoved(node))
         if node in self.drains and self.drains.drop(node).accepts_loss:
             self.emit(NodeDataAbandoned(node))

@@ -28,10 +28,10 @@ def may_have_data(topics: Topics, replica: Replica) -> bool:
     return broker is None or broker.directory == replica.directory
 
 
-def drop_node(topics: Topics, node: int, *, accepts_loss: bool) -> None:
+def drop_node(topics: Topics, node: int) -> None:
     """Remove the broker settings and the partition replicas of a node that has left the cluster.
 
-    A partition of which it had the last in-sync replica stays assigned to it, unless `accepts_loss` is true.
+    A partition of which it had the last in-sync replica stays assigned to it.
     """
     if node in topics.broker_settings:
         topics.broker_settings.drop(node)
@@ -39,7 +39,12 @@ def drop_node(topics: Topics, node: int, *, accepts_loss: bool) -> None:
         if not is_last_copy(topics, partition, node):
             changed = _without(partition, node)
             topics.partitions.put(topics.elect(changed) or changed)
-        elif accepts_loss and len(topics.brokers):
+
+
+def abandon_last_copies(topics: Topics, node: int) -> None:
+    """Continue on other brokers, with data loss, the partitions of which a removed or replaced node had the last copy."""
+    if len(topics.brokers):
+        for partition in [each for each in topics.partitions if is_last_copy(topics, each, node)]:
             topics.partitions.put(_restarted(topics, _without(partition, node)))
 
 
