@@ -30,6 +30,7 @@ from loggos.base.state_machine import TableOutcomeCodec, TableStateMachine
 from loggos.node.config import NodeConfig
 from loggos.node.metrics import MetricSet
 from loggos.node.registrations.messages import MetricsReport, encode
+from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MEMBERS, Address, Location, MembersStateMachine
 from loggos.node.remote.client import RemoteLog
@@ -51,6 +52,8 @@ class DataProcessArguments(msgspec.Struct, frozen=True):
     incarnation: int = msgspec.field(name="life")  # a random number that identifies this start of the process
     log_path: str
     services: list[str]
+    cluster_id: int
+    joined: int  # the log slot in which the node joined its cluster
 
 
 def import_name(kind: type[DataService]) -> str:
@@ -101,6 +104,7 @@ class DataProcess:
         shutdown = AsyncExitStack()
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
         access = self._secure(log, users, metrics)
+        peer_check = PeerCheck(members, lambda: log.level, self._arguments.cluster_id, self._arguments.joined)
         for service, machine in zip(services, machines, strict=True):
             section = msgspec.convert(config.services[service.NAME], service.SECTION)
             context = DataServiceContext(
@@ -118,6 +122,7 @@ class DataProcess:
                 access=access,
                 backups=backup_source,
                 erasure=erasure,
+                peer_check=peer_check,
             )
             addresses += await service.serve(context)
         erasure.start()

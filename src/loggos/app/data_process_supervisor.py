@@ -69,6 +69,7 @@ class DataProcessService(NodeService):
         `MembersNodeService` must be attached first, because the supervisor uses its failure detector.
         """
         context = self._context
+        self._mesh = replica.mesh
         codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), USERS: TableOutcomeCodec(), COORDINATION: CODEC}
         codecs[BACKUPS] = TableOutcomeCodec()
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
@@ -87,7 +88,14 @@ class DataProcessService(NodeService):
 
     def _arguments(self, incarnation: int) -> bytes:
         names = [import_name(type(service)) for service in self._served]
-        return arguments(config=self._context.config, incarnation=incarnation, log_path=self._path, services=names)
+        return arguments(
+            config=self._context.config,
+            incarnation=incarnation,
+            log_path=self._path,
+            services=names,
+            cluster_id=self._mesh.hello.cluster_id,
+            joined=self._mesh.hello.joined,
+        )
 
     @property
     def is_serving(self) -> bool:

@@ -16,6 +16,7 @@ from loggos.base.interfaces import Environment
 from loggos.files.limits import BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, REPLICATION_MAX, SLICE_ITEMS
 from loggos.files.state_machine import REGISTRATION, FilesStateMachine
 from loggos.node.config import NodeConfig
+from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.security.access import AccessControl
@@ -112,6 +113,10 @@ class FilesContext(Protocol):
     @property
     def registration(self) -> RegistrationManager:
         """This process's own registration with the cluster, which works like a Kafka broker's."""
+
+    @property
+    def peer_check(self) -> PeerCheck:
+        """The check that the other end of a block transfer connection is a member of the cluster."""
 
     @property
     def access(self) -> AccessControl:

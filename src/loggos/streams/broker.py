@@ -300,9 +300,22 @@ class Broker(BaseLogListener):
 
     def hello(self) -> BrokerHello:
         """Return the handshake message with which this broker identifies itself on a replication connection."""
-        cluster = self.context.config.cluster
-        own = self.context.registration
-        return BrokerHello(PROTOCOL, cluster, self.node, own.directory, self.store.is_full, own.epoch, starts_inside_batches=True)
+        context = self.context
+        return BrokerHello(
+            PROTOCOL,
+            context.config.cluster,
+            self.node,
+            context.registration.directory,
+            self.store.is_full,
+            context.registration.epoch,
+            starts_inside_batches=True,
+            cluster_id=context.peer_check.cluster_id,
+            joined=context.peer_check.joined,
+        )
+
+    def check_peer(self, hello: BrokerHello) -> None:
+        """Raise PeerError unless the sender of a handshake message is a member of this broker's cluster."""
+        self.context.peer_check.check(hello.node, hello.cluster_id, hello.joined)
 
     def accept_leader(self) -> FollowerConnection:
         """Return the asyncio protocol for an incoming replication connection, on which another broker pushes records."""
@@ -320,6 +333,7 @@ class Broker(BaseLogListener):
             self._on_replica_flushed,
             self._on_link_status,
             self._throttle_delay_s,
+            self.check_peer,
         )
 
     def address_of(self, node: int, protocol: str) -> tuple[str, int] | None:

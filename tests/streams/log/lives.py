@@ -156,6 +156,9 @@ class Home:
     def hello(self) -> BrokerHello:
         return BrokerHello(PROTOCOL, "cell", self.node, 1)
 
+    def check_peer(self, hello: BrokerHello) -> None:
+        pass
+
     def propose(self, command: object, answer: object) -> None:
         pass
 

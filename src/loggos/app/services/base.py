@@ -25,6 +25,7 @@ from loggos.base.state_machine import Command, Outcome, TableStateMachine
 from loggos.node.config import NodeConfig
 from loggos.node.interfaces import Logger
 from loggos.node.metrics import Metrics, MetricSet
+from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import Address, MembersStateMachine
 from loggos.node.replica import Replica
@@ -108,6 +109,7 @@ class DataServiceContext:
     - `erasure`: asks it to erase keys or files.
     - `locks`: binds its work to coordination locks.
     - `metrics`: its metrics, which the node's console exports.
+    - `peer_check`: rejects connections of nodes that are not members of the cluster.
     - `shutdown`: callbacks that run in reverse order when the node stops, but not when the process is killed. By then the
       registration is draining, and a callback may wait up to PROCESS_STOP_MS for other nodes to take over.
     """
@@ -126,6 +128,7 @@ class DataServiceContext:
     access: AccessControl
     backups: BackupSource
     erasure: ErasureWorker
+    peer_check: PeerCheck
 
     async def propose(self, command: Command, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.

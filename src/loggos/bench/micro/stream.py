@@ -29,6 +29,8 @@ from loggos.base.state_machine import Command, Outcome
 from loggos.bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
+from loggos.node.feature_levels import NEWEST_LEVEL
+from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
 from loggos.protocols.kafka.codec import put_varint, writer
 from loggos.streams.broker import Broker
@@ -121,6 +123,7 @@ class SharedLog:
         return SimpleNamespace(
             config=config, section=Section(), env=MemoryEnvironment(network), log=self, machine=self.machine,
             members=self.members, registration=SimpleNamespace(epoch=node, directory=node), propose=propose_and_wait,
+            peer_check=PeerCheck(self.members, lambda: NEWEST_LEVEL, cluster_id=1, joined=0),
         )  # fmt: skip
 
 

@@ -12,13 +12,14 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.base.errors import OutOfSpaceError, PeerError, StorageError
 from loggos.files.context import BLOCKS, FilesContext, address_of, resolve_future
 from loggos.files.limits import EXCLUSION_MS, PEER_CONNECTIONS_MAX, REPLICA_TIMEOUT_MS, RETRY_MS
 from loggos.files.state_machine import REGISTRATION
 from loggos.files.store.block_store import BlockStore
 from loggos.files.store.transfer_protocol import (
     DISK_FULL,
+    BlockHello,
     BlockRequest,
     BlockRequestError,
     BlockResponse,
@@ -26,7 +27,6 @@ from loggos.files.store.transfer_protocol import (
     FrameType,
     PeerClient,
     PeerHandler,
-    hello,
 )
 from loggos.node.config import parse_address
 
@@ -106,10 +106,15 @@ class BlockPeers:
         if link is None or link.has_ended:
             if self._is_down(node) or not (address := address_of(self._context, node, BLOCKS)):
                 return None
-            link = self._links[node] = PeerClient(
-                self._context.env, parse_address(address), hello(self._context.config.cluster, node)
-            )
+            link = self._links[node] = PeerClient(self._context.env, parse_address(address), self._hello(node).encode())
         return link
+
+    def _hello(self, node: int) -> BlockHello:
+        cluster = self._context.config.cluster
+        own = self._context.peer_check
+        if not own.is_upgraded(node, REGISTRATION):
+            return BlockHello(cluster, node)
+        return BlockHello(cluster, node, self.own_id, own.cluster_id, own.joined)
 
     def _tick(self) -> None:
         """Fail the block reads and writes that have timed out or whose data node is down.
@@ -131,11 +136,16 @@ class BlockPeers:
 
         At the connection limit, the oldest connection is closed, preferably one that has not completed its handshake.
         """
-        if len(self._incoming) >= PEER_CONNECTIONS_MAX:
+        if len(self._incoming) >= PEER_CONNECTIONS_MAX + len(self._context.members.nodes):
             oldest = min(self._incoming, key=self._incoming.__getitem__)
             del self._incoming[oldest]
             oldest.abort()
-        return PeerHandler(self._context.env, hello(self._context.config.cluster, self.own_id), self._handle, self._incoming)
+        return PeerHandler(self._context.env, self._check_hello, self._handle, self._incoming)
+
+    def _check_hello(self, hello: BlockHello) -> None:
+        if (hello.cluster, hello.to) != (self._context.config.cluster, self.own_id):
+            raise PeerError("the peer looks for another node or cluster at this address")
+        self._context.peer_check.check(hello.sender, hello.cluster_id, hello.joined)
 
     async def _handle(self, request: BlockRequest, is_own: bool = False) -> BlockResponse:
         """Carry out a request on the local block store.

@@ -1,6 +1,6 @@
 """The block transfer protocol between data nodes. It uses the framing of node/wire.py, and requests share one connection.
 
-    HELLO    the first frame: the protocol version, the intended node and the cluster name, as text
+    HELLO    the first frame: a BlockHello, as text
     CREATE   request id u64, block u64, offset u64, size u32, flags u8; creates the block's file
     WRITE    the same header, then checksum chunks; answered when they are durable
     READ     the same header; answered with the bytes on disk
@@ -16,6 +16,8 @@ log has committed them.
 from __future__ import annotations
 
 import asyncio
+import logging
+import re
 import struct
 from collections.abc import Awaitable, Callable, Sequence
 from enum import IntEnum
@@ -30,6 +32,9 @@ from loggos.files.limits import PEER_CALLS_MAX, REPLICA_CONNECT_MS
 from loggos.node.bulk_frames import BulkFrameReader
 from loggos.node.wire import frame
 
+logger = logging.getLogger(__name__)
+
+_HELLO: Final = re.compile(rb"blocks (?:1|2 (\d{1,3}) (\d{1,20}) (\d{1,20})) (\d{1,3}) (.*)", re.DOTALL)
 _CALL: Final = struct.Struct(">QQQIB")
 # The request flags. An older release reads _RESERVE as _BYPASS_CACHE, and rejects the write if its disk is full.
 _BYPASS_CACHE: Final = 1
@@ -85,9 +90,32 @@ BlockResponse = Buffer | BlockRequestError
 DISK_FULL: Final = "its disk is full"  # This exact reason signals that a retry will not help.
 
 
-def hello(cluster: str, node: int) -> bytes:
-    """Return the body of the first frame of a block transfer connection, which names the cluster and the node to be reached."""
-    return f"blocks 1 {node} {cluster}".encode()
+class BlockHello(NamedTuple):
+    """The first frame of a block transfer connection. It names the `cluster`, and the node `to` that is to be reached.
+
+    Version 2 also identifies the `sender` as a member (node/registrations/peer_check.py). In version 1, which is the only one
+    that older releases accept, the other fields are 0.
+    """
+
+    cluster: str
+    to: int
+    sender: int = 0
+    cluster_id: int = 0
+    joined: int = 0
+
+    def encode(self) -> bytes:
+        """Return the body of the frame."""
+        version = f"2 {self.sender} {self.cluster_id} {self.joined}" if self.cluster_id else "1"
+        return f"blocks {version} {self.to} {self.cluster}".encode()
+
+
+def decode_hello(body: Buffer) -> BlockHello:
+    """Decode the first frame of a block transfer connection. Raises PeerError if it is malformed."""
+    match = _HELLO.fullmatch(bytes(body))
+    if match is None:
+        raise PeerError("the peer does not speak the block transfer protocol")
+    sender, cluster_id, joined, to = (int(number or 0) for number in match.groups()[:4])
+    return BlockHello(match[5].decode(errors="replace"), to, sender, cluster_id, joined)
 
 
 class _Endpoint(asyncio.BufferedProtocol):
@@ -183,19 +211,19 @@ class PeerHandler(_Endpoint):
     """An incoming block transfer connection from another node.
 
     For backpressure, it stops reading while many requests are in progress or the peer is not reading responses. `connections`
-    maps each open connection to whether it has completed its handshake.
+    maps each open connection to whether it has completed its handshake. `check_hello` raises PeerError to reject a peer.
     """
 
     def __init__(
         self,
         env: Environment,
-        greeting: bytes,
+        check_hello: Callable[[BlockHello], None],
         answer: Callable[[BlockRequest], Awaitable[BlockResponse]],
         connections: dict[PeerHandler, bool],
     ) -> None:
         super().__init__(env, self._received)
         self._env = env
-        self._greeting = greeting
+        self._check_hello = check_hello
         self._answer = answer
         self._connections = connections
         self._load = 0
@@ -207,8 +235,11 @@ class PeerHandler(_Endpoint):
 
     def _received(self, kind: FrameType, body: memoryview) -> None:
         if not self._connections.get(self):
-            if kind is not FrameType.HELLO or body != self._greeting:
-                raise PeerError("the HELLO frame is missing, or names another node or cluster")
+            try:
+                self._check_hello(decode_hello(body if kind is FrameType.HELLO else b""))
+            except PeerError as error:
+                logger.warning("block transfer connection closed", {"why": str(error)})
+                raise
             self._connections[self] = True
             return
         number, block, offset, size, flags = _CALL.unpack_from(body)

@@ -52,6 +52,9 @@ class FollowerContext(Protocol):
     def hello(self) -> BrokerHello:
         """Return the handshake message with which this broker identifies itself on a replication connection."""
 
+    def check_peer(self, hello: BrokerHello) -> None:
+        """Raise PeerError unless the sender of a handshake message is a member of this broker's cluster."""
+
 
 class _PendingAck(NamedTuple):
     """An acknowledgement that a follower will send to the leader once the partition `log` is durable up to the offset `end`.
@@ -137,6 +140,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
             hello = decode_hello(body) if kind is ReplicaFrame.HELLO else None
             if hello is None or (hello.protocol, hello.cluster) != (PROTOCOL, own.cluster):
                 raise PeerError("the peer is not a broker of this cluster")
+            self._broker.check_peer(hello)
             self._is_greeted = True
             self._frames.size_max = REPLICA_FRAME_BYTES_MAX
             self.send_welcome()

@@ -65,6 +65,7 @@ class ReplicaLink(asyncio.Protocol):
     - `on_ack(replica, remote, end)` is called when the follower acknowledges an offset.
     - `on_status(link)` is called when the follower's ability to write (`is_full`) may have changed.
     - `throttle(node, remote, size)` charges `size` bytes of catch-up traffic, and returns the seconds to wait.
+    - `check_peer(welcome)` raises PeerError if the follower is not a member of the cluster.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class ReplicaLink(asyncio.Protocol):
         on_ack: Callable[[Replica, RemoteReplica, int], None],
         on_status: Callable[[ReplicaLink], None],
         throttle: Callable[[int, RemoteReplica, int], float] = lambda node, remote, size: 0.0,
+        check_peer: Callable[[BrokerHello], None] = lambda welcome: None,
     ) -> None:
         self.node = node
         self._reports_full = False
@@ -89,6 +91,7 @@ class ReplicaLink(asyncio.Protocol):
         self._env = env
         self._address = address
         self._hello = hello
+        self._check_peer = check_peer
         self._on_ack = on_ack
         self._on_status = on_status
         self._throttle = throttle
@@ -244,6 +247,7 @@ class ReplicaLink(asyncio.Protocol):
         welcome = decode_hello(body) if kind is ReplicaFrame.WELCOME else None
         if welcome is None or welcome.node != self.node or welcome.protocol != PROTOCOL:
             raise PeerError("the peer is not the expected broker")
+        self._check_peer(welcome)
         previous = self._replicas
         self._is_up = True
         self.lost_s = None

@@ -56,6 +56,7 @@ class BrokerHello(msgspec.Struct, frozen=True):
     - `directory` is the id of the sender's data directory, and `is_full` means that the sender cannot write there at the moment.
     - `broker_epoch` is 0 while the sender is not registered.
     - `starts_inside_batches` means that its replicas accept a log start offset inside a batch. Those of release 0.1 do not.
+    - `cluster_id` and `joined` identify the sender as a member (node/registrations/peer_check.py). Older releases ignore them.
     """
 
     protocol: int
@@ -65,6 +66,8 @@ class BrokerHello(msgspec.Struct, frozen=True):
     is_full: bool = False
     broker_epoch: int = msgspec.field(default=0, name="part")
     starts_inside_batches: bool = False
+    cluster_id: int = 0
+    joined: int = 0
 
 
 class PartitionId(NamedTuple):
