@@ -151,16 +151,6 @@ def test_systemd_accepts_the_unit(tmp_path):
     assert done.returncode == 0 and systemd.UNIT not in done.stderr, done.stderr
 
 
-@pytest.mark.process
-def test_a_failure_of_systemctl_is_reported(tmp_path):
-    fake = tmp_path / "systemctl"
-    fake.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/calls\n[ "$1" = daemon-reload ] || {{ echo masked >&2; exit 1; }}\n')
-    fake.chmod(0o700)
-    with pytest.raises(ConfigError, match=r"`systemctl restart loggos\.service` failed: masked"):
-        systemd.start_unit(str(fake))
-    assert (tmp_path / "calls").read_text() == "daemon-reload\nrestart loggos.service\n"
-
-
 def test_a_restore_onto_a_node_that_did_not_start_from_that_backup_fails(files, machine, tmp_path):
     prepare_founder(files, machine)
     (files.data / "identity.json").write_text("{}")

@@ -31,7 +31,8 @@ from loggos.cli.node_process import make_data_directory, run_node
 from loggos.cli.node_settings import MachineOptions, as_seen_locally, first_settings, validated, with_options
 from loggos.cli.ports import check_ports_free
 from loggos.cli.up import ChildNode
-from loggos.client.admin_api import AdminClient
+from loggos.client.admin_api import AdminClient, node_profile
+from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.host.signals import exit_on_stop_signals, stop_signals
 from loggos.node.config import NodeConfig, is_loopback, read
 from loggos.node.membership.saved_members import founder_record
@@ -47,17 +48,29 @@ _JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
 
 @dataclass(frozen=True, slots=True)
 class StartOptions:
-    """How a node is started: in the foreground, or with `install` by systemd. `units` replaces systemd's own directory."""
+    """How a node is started: in the foreground, or with `install` by systemd.
+
+    `units` replaces systemd's own directory. Without `install`, the unit is written there and the node is not started.
+    """
 
     install: bool = False
     units: Path | None = None
     as_json: bool = False
 
+    @property
+    def has_unit(self) -> bool:
+        """Whether the node is left to systemd."""
+        return self.install or self.units is not None
+
+    def check(self, files: NodeFiles) -> None:
+        """Raise ConfigError if the node cannot be left to systemd as requested. Changes nothing."""
+        if self.has_unit:
+            systemd.check_installable(files, self.units, starts=self.install)
+
 
 def init(files: NodeFiles, cluster: str | None, machine: MachineOptions, start: StartOptions) -> int:
     """Run `loggos init`: create a one-node cluster unless this machine already has a node, and start it. Return the exit code."""
-    if start.install:
-        systemd.check_installable(files, start.units)
+    start.check(files)
     if files.is_configured:
         config = update_config(files, machine, cluster)
     else:
@@ -75,8 +88,7 @@ def init_from_backup(
     from loggos.app.backup.restore import Restore, check_empty
     from loggos.cli.backup import working
 
-    if start.install:
-        systemd.check_installable(files, start.units)
+    start.check(files)
     has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
     if files.is_configured and has_node:
         restored = files.read(_RESTORE_DONE)
@@ -180,12 +192,31 @@ def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> i
     Replacing the process removes the join token from its arguments and its environment, where `ps` would show it.
     """
     lines = [f"This machine is node {config.id} of cluster {config.cluster!r}, at {config.address}."]
-    if start.install:
-        lines.append(systemd.install(files, start.units))
+    if start.has_unit:
+        lines.append(_install(files, config, start))
     print(json.dumps(_describe(files, config)) if start.as_json else "\n".join(lines), flush=True)
-    if not start.install:
+    if not start.has_unit:
         _replace_process("node", "--config", str(files.config))
     return ExitCode.OK
+
+
+def _install(files: NodeFiles, config: NodeConfig, start: StartOptions) -> str:
+    """Write the node's systemd unit, start it if that was requested, and return a line for the operator."""
+    path = systemd.install(files, start.units)
+    if not start.install:
+        return f"Wrote and enabled {path}. The node runs once systemd starts that unit."
+    consoles = (as_seen_locally(config).console_address,)
+    api = AdminClient(consoles, node_profile(SecretsDirectory(config.security.secrets), (), consoles))
+
+    def responds() -> bool:
+        try:
+            api.call("members/authorities")  # needs no leader, which the first of several stopped nodes cannot have
+        except (ConnectError, OutcomeUnknown):
+            return False
+        return True
+
+    systemd.start_unit(responds)
+    return f"The node runs as {systemd.UNIT}, and starts at boot. Its log: journalctl -u loggos"
 
 
 def _describe(files: NodeFiles, config: NodeConfig) -> dict[str, object]:
@@ -196,16 +227,19 @@ def _describe(files: NodeFiles, config: NodeConfig) -> dict[str, object]:
 def start_founder(files: NodeFiles, config: NodeConfig, start: StartOptions) -> int:
     """Start a cluster's first node, write the administrator's profile, and print join commands. Return the exit code."""
     local = as_seen_locally(config)
-    with _child_node(config, quiet=start.install) as child:
+    with _child_node(config, quiet=start.has_unit) as child:
         profile = ensure_admin_profile([local], files.admin_profile)
         _move_in_profile(files.admin_profile, local, config)
         api = AdminClient(profile.consoles, profile)
         commands = [join_command(call_repeatable(api, "members/token")) for _ in range(_JOIN_COMMANDS)]
         files.write(INIT_PENDING, None)
-        if not start.install:
+        if not start.has_unit:
             _announce(files, config, commands, start, "The node runs until Ctrl-C. The same command starts it again.")
             return _wait_for_exit(child)
-    _announce(files, config, commands, start, systemd.install(files, start.units))
+    how_it_runs = _install(files, config, start)
+    if start.install:
+        call_repeatable(api, "members/list")  # fails until the node has started
+    _announce(files, config, commands, start, how_it_runs)
     return ExitCode.OK
 
 

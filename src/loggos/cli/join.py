@@ -24,7 +24,6 @@ import msgspec
 from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
-from loggos.cli import systemd
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.init_cluster import FOUNDER, StartOptions, check_no_data, start_member, update_config
 from loggos.cli.members_client import call_repeatable
@@ -85,8 +84,7 @@ def join(
 ) -> int:
     """Add this machine to the cluster at `address` unless it has joined already, and start its node. Return the exit code."""
     console = parse_console(address)
-    if start.install:
-        systemd.check_installable(files, start.units)
+    start.check(files)
     if files.is_configured and (token is None or files.read(JOIN_DONE) == _digest(token)):
         return start_member(files, update_config(files, machine), start)
     if token is None:

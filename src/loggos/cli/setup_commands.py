@@ -35,7 +35,7 @@ BasePortOption = Annotated[
 ZoneOption = Annotated[str | None, Option("--zone", metavar="NAME", help="Failure domain; replicas are spread over zones")]
 InstallOption = Annotated[bool, Option("--install", help="Run the node as a systemd service instead of in the foreground")]
 UnitDirOption = Annotated[
-    Path | None, Option("--unit-dir", metavar="DIR", help="Write and enable the systemd unit in DIR, and do not start it")
+    Path | None, Option("--unit-dir", metavar="DIR", help="Write and enable the systemd unit in DIR; only --install starts it")
 ]
 
 
@@ -65,7 +65,7 @@ def init(
     from loggos.cli.node_settings import MachineOptions
 
     machine = MachineOptions(advertise, base_port, zone, listen)
-    start = init_cluster.StartOptions(install or unit_dir is not None, unit_dir, as_json)
+    start = init_cluster.StartOptions(install, unit_dir, as_json)
     files = NodeFiles.locate(data, config_dir)
     if restore is not None:
         init_cluster.init_from_backup(files, name, machine, start, restore, backup)
@@ -103,7 +103,7 @@ def join(
     from loggos.cli.node_settings import MachineOptions
 
     machine = MachineOptions(advertise, base_port, zone, listen)
-    start = StartOptions(install or unit_dir is not None, unit_dir, as_json)
+    start = StartOptions(install, unit_dir, as_json)
     files = NodeFiles.locate(data, config_dir)
     try:
         found = joining.read_token(token, token_file)

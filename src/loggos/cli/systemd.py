@@ -1,4 +1,4 @@
-"""Writes and enables the systemd unit that runs a node, for `--install`."""
+"""Writes, enables and starts the systemd unit that runs a node, for `--install`."""
 
 from __future__ import annotations
 
@@ -6,23 +6,29 @@ import os
 import shutil
 import subprocess
 import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import ConfigError
+from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.node_files import NodeFiles
 
 UNIT: Final = "loggos.service"
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 _TARGET: Final = "multi-user.target"
 _SYSTEMCTL_TIMEOUT_S: Final = 120  # above systemd's 90 s for stopping a unit
+_START_TIMEOUT_S: Final = 120
+_POLL_S: Final = 0.25  # well below RestartSec, so that an exit is noticed before the next start
+_JOURNAL: Final = "journalctl -u loggos"
 _TEMPLATE: Final = """\
 # Written by `loggos init` or `loggos join`. Put your own settings into `systemctl edit loggos`.
 [Unit]
 Description=Loggos node
 After=network-online.target
 Wants=network-online.target
-RequiresMountsFor={data}
+RequiresMountsFor={data} {directory}
 StartLimitIntervalSec=0
 
 [Service]
@@ -63,9 +69,12 @@ def _quoted(word: str) -> str:
     return '"' + word.replace("%", "%%") + '"'
 
 
-def check_installable(files: NodeFiles, units: Path | None) -> None:
-    """Raise ConfigError if `install` would fail, or would replace the unit of another node. Changes nothing."""
-    if units is None and not (shutil.which("systemctl") and os.path.isdir("/run/systemd/system")):
+def check_installable(files: NodeFiles, units: Path | None, *, starts: bool = False) -> None:
+    """Raise ConfigError if the unit could not be written, or would replace that of another node. Changes nothing.
+
+    With `starts`, it also checks that systemd runs on this machine.
+    """
+    if starts and not _is_systemd_running():
         raise ConfigError("--install needs systemd, which does not run here: omit it, or write the unit with --unit-dir DIR")
     if units is None and os.geteuid() != 0:
         raise ConfigError(f"--install writes to {SYSTEM_UNITS}: run the command as root, or name another with --unit-dir")
@@ -81,12 +90,13 @@ def check_installable(files: NodeFiles, units: Path | None) -> None:
         raise ConfigError(f"{path} runs another node: disable and delete it, or omit --install")
 
 
-def install(files: NodeFiles, units: Path | None) -> str:
-    """Write the unit and enable it, and return a line for the operator. Raises ConfigError.
+def _is_systemd_running() -> bool:
+    """In a container `systemctl` fails, and in a chroot it succeeds without an answer."""
+    return shutil.which("systemctl") is not None and "Version=" in _systemctl("show", "--property=Version").stdout
 
-    Without `units`, the unit goes into this machine's systemd, which starts or restarts the node. With it, the unit is only
-    written to that directory and enabled there, as for the image of another machine.
-    """
+
+def install(files: NodeFiles, units: Path | None) -> Path:
+    """Write the unit to `units` or else to systemd's own directory, enable it there, and return its path. Raises ConfigError."""
     path = (units or SYSTEM_UNITS) / UNIT
     link = path.parent / f"{_TARGET}.wants" / UNIT  # what `systemctl enable` creates
     try:
@@ -96,19 +106,29 @@ def install(files: NodeFiles, units: Path | None) -> str:
         link.symlink_to(Path("..") / UNIT)
     except OSError as error:
         raise ConfigError(f"cannot write {path}: {error.strerror}: check the directory's permissions") from None
-    if units is not None:
-        return f"Wrote and enabled {path}. The node runs once systemd starts that unit."
-    start_unit()
-    return f"The node runs as {UNIT}, and starts at boot. Its log: journalctl -u loggos"
+    return path
 
 
-def start_unit(systemctl: str = "systemctl") -> None:
-    """Make systemd read the unit and run it. Raises ConfigError with systemd's reason."""
+def start_unit(is_ready: Callable[[], bool]) -> None:
+    """Make systemd read the unit and start or restart it, and wait until `is_ready()` reports that the node responds.
+
+    Raises ConfigError with systemd's reason, or CommandError if the node exits or does not respond.
+    """
     for words in (("daemon-reload",), ("restart", UNIT)):
-        what = f"`systemctl {' '.join(words)}` failed"
-        try:
-            done = subprocess.run([systemctl, *words], capture_output=True, text=True, timeout=_SYSTEMCTL_TIMEOUT_S, check=False)
-        except (OSError, subprocess.TimeoutExpired) as error:
-            raise ConfigError(f"{what}: {error}") from None
-        if done.returncode:
-            raise ConfigError(f"{what}: {' '.join(done.stderr.split())}: see `journalctl -u loggos`")
+        if (done := _systemctl(*words)).returncode:
+            raise ConfigError(f"`systemctl {' '.join(words)}` failed: {' '.join(done.stderr.split())}: see `{_JOURNAL}`")
+    # `systemctl restart` succeeds as soon as the process exists, even if that exits at once.
+    deadline = time.monotonic() + _START_TIMEOUT_S
+    while not is_ready():
+        has_exited = _systemctl("is-active", UNIT).returncode != 0
+        if has_exited or time.monotonic() > deadline:
+            problem = "has exited, and systemd keeps restarting it" if has_exited else f"is silent after {_START_TIMEOUT_S} s"
+            raise CommandError(Situation.UNHEALTHY, f"{UNIT} is installed, but the node {problem}: see `{_JOURNAL}`")
+        time.sleep(_POLL_S)
+
+
+def _systemctl(*words: str) -> subprocess.CompletedProcess[str]:
+    try:
+        return subprocess.run(["systemctl", *words], capture_output=True, text=True, timeout=_SYSTEMCTL_TIMEOUT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise ConfigError(f"`systemctl {' '.join(words)}` failed: {error}") from None
