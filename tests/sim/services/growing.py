@@ -123,7 +123,7 @@ class Site:
     def _machine(self, zone=""):
         return Machine(self.world.host(f"n{len(self.world.hosts)}"), zone=zone)
 
-    async def _start(self, *machines):
+    async def start(self, *machines):
         for machine in machines:
             machine.id = machine.id or machine.record.node
             self.machines[machine.id] = machine
@@ -134,7 +134,7 @@ class Site:
     async def init(self):
         machine = self._machine()
         machine.record = founder_record(1)
-        await self._start(machine)
+        await self.start(machine)
 
     async def configure(self, count):
         """Start a cluster with [voters]."""
@@ -142,19 +142,19 @@ class Site:
         for number, machine in enumerate(machines, 1):
             machine.id = number
             machine.voters = {str(node): each.address for node, each in enumerate(machines, 1)}
-        await self._start(*machines)
+        await self.start(*machines)
 
     async def join(self, zone="", number=0):
         machine = self._machine(zone)
         machine.record = await self.first.call(lambda node: node.membership.add(machine.address, node=number))
-        await self._start(machine)
+        await self.start(machine)
 
     async def replace(self, number, admit=None):
         """`admit(node, address)` takes the place of the plain request to replace the member."""
         machine = self._machine()
         admit = admit or (lambda node, address: node.membership.replace(number, address))
         machine.record = await self.first.call(lambda node: admit(node, machine.address))
-        await self._start(machine)
+        await self.start(machine)
 
     async def drain(self, number, **terms):
         await self.first.call(lambda node: node.placement.drain(number, **terms))

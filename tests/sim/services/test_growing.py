@@ -9,7 +9,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.console.api.calls import ApiError
 from loggos.console.api.joining import JoinRequest, admit
 from loggos.security.join_tokens import LIFETIME_MS, IssueToken
-from tests.sim.services.growing import simulate, until
+from tests.sim.services.growing import Machine, simulate, until
 
 pytestmark = pytest.mark.slow
 
@@ -160,5 +160,57 @@ def test_a_cluster_with_fixed_voters_moves_nothing_until_a_node_is_drained():
             await site.first.call(lambda node: node.placement.cancel_drain(1))
         with pytest.raises(CommandRejectedError, match="no node 9: its nodes are 1, 2, 3"):
             await site.drain(9)
+
+    simulate(scenario)
+
+
+@pytest.mark.full
+def test_two_nodes_are_drained_at_once_and_a_third_is_refused():
+    """CockroachDB #41561: two decommissions at once never ended. CockroachDB #18029: one that cannot succeed hung."""
+
+    async def scenario(site):
+        await site.configure(5)
+        await site.create_topic("t", 20)
+        await site.create_topic("single", 5, 1)
+        for number in range(10):
+            await site.put(f"/{number}", 20_000)
+        site.start_load("t", "single")
+        await site.drain(5)
+        await until(lambda: replica_counts(site)[5] < 13, "the first drain is under way")
+        await site.drain(4)
+        with pytest.raises(CommandRejectedError, match="replication factor 3, but only 2 node"):
+            await site.drain(3)
+        await site.remove(5)
+        await site.remove(4)
+        await site.settle()
+        assert sorted(replica_counts(site)) == sorted(stored_bytes(site)) == [1, 2, 3]
+        await site.verify()
+
+    simulate(scenario)
+
+
+@pytest.mark.full
+def test_a_node_that_dies_while_it_is_drained_holds_up_no_other_and_can_join_again():
+    """HDFS-16303: dead nodes in decommissioning blocked all others. k3s #10408: a removed machine could not join again."""
+
+    async def scenario(site):
+        await site.configure(5)
+        await site.create_topic("t", 20)
+        for number in range(10):
+            await site.put(f"/{number}", 20_000)
+        site.start_load("t")
+        dead = site.machines[5]
+        await site.drain(5)
+        dead.host.crash()
+        await site.drain(4)
+        await site.remove(4)
+        await site.remove(5)
+        await site.settle()
+        machine = Machine(dead.host)
+        dead.host.wipe()
+        machine.record = await site.first.call(lambda node: node.membership.add(machine.address))
+        await site.start(machine)
+        await until(lambda: replica_counts(site)[machine.id] == 15 and stored_bytes(site)[machine.id], "it takes its share")
+        await site.verify()
 
     simulate(scenario)
