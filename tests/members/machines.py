@@ -90,6 +90,13 @@ class Machine:
         self.kill()
         shutil.rmtree(self.files.data)
 
+    def erase(self) -> None:
+        """Kill the node, and lose its data, its configuration and its secrets."""
+        self.kill()
+        for directory in (self.files.data, self.files.directory):
+            with suppress(FileNotFoundError):
+                shutil.rmtree(directory)
+
 
 def _has_ended(process: psutil.Process) -> bool:
     try:
