@@ -27,6 +27,10 @@ def file_system(node: Node) -> LoggosFileSystem:
     return LoggosFileSystem(node.address, skip_instance_cache=True)
 
 
+def webhdfs_url(node: Node) -> str:
+    return f"http://{HOST}:{_port(node, ports.WEBHDFS)}/webhdfs/v1"
+
+
 def kafka(node: Node, **settings: object) -> dict[str, object]:
     return {"bootstrap.servers": f"{HOST}:{_port(node, ports.KAFKA)}", "log_level": 0, **settings}
 
