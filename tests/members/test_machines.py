@@ -98,7 +98,10 @@ class Operator:
         return json.loads(line)
 
     def wait_for_writes(self, step):
-        print(f"{time.monotonic() - self._began_s:4.0f} s: {step}", self.load("wait"), flush=True)
+        """Return how many writes each service has acknowledged, all of which the next check reads back."""
+        counts = self.load("wait")
+        print(f"{time.monotonic() - self._began_s:4.0f} s: {step}", counts, flush=True)
+        return counts
 
     def check_nothing_is_missing(self):
         result = self.load("stop")
@@ -155,6 +158,7 @@ def grow_and_shrink(operator):
 
 def back_up_wipe_and_restore(operator):
     backups = str(operator.root / "backups")
+    before = operator.wait_for_writes("the backup begins")
     operator.load("remember")
     operator.loggos("backup", backups)
     operator.wait_for_writes("the backup is complete")
@@ -165,7 +169,8 @@ def back_up_wipe_and_restore(operator):
     operator.loggos("backup", "verify", backups)
     first, second = operator.init(1, "--restore", backups)
     operator.load("start")  # expects what was acknowledged before the backup began
-    operator.wait_for_writes("one machine is restored")
+    after = operator.wait_for_writes("one machine is restored")
+    assert all(after[service] > count for service, count in before.items())
     assert (operator.join(2, first), operator.join(4, second)) == (2, 3)
     operator.wait_until_healthy(3)
     operator.load("reconnect")
