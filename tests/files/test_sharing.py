@@ -73,6 +73,7 @@ def test_a_drain_is_complete_when_the_remaining_nodes_have_all_the_replicas_they
     assert progress(blocks, 3, reduces_replication=True).can_remove
     blocks.all.put(Block(3, 512, 1, (3,), lease=1))
     assert not progress(blocks, 3, reduces_replication=True).can_remove, "an upload is still writing to the node"
+    assert "an upload is writing to node 3" in progress(blocks, 3, reduces_replication=True).blockers[0]
 
 
 def test_a_drain_names_the_node_that_it_waits_for():
