@@ -148,6 +148,24 @@ def test_a_data_node_is_drained_and_moves_to_other_ports(site):
 
 
 @pytest.mark.full
+def test_a_machine_without_data_uses_a_fresh_token_only_if_it_is_not_a_member(site):
+    """k3s #4210 and #10408: a server that had lost its data, or was removed while it was down, could not join again."""
+    machine = site.machine()
+    machine.start("join", site.console, site.token().text, "--zone", "west")
+    eventually(lambda: 2 in site.roles(), "a second node")
+    machine.wipe()
+    token = site.token().text
+    machine.start("join", site.console, token)
+    assert "still a member" in machine.errors.read_text() and 'zone = "west"' in machine.files.config.read_text()
+    eventually(lambda: machine.files.has_data and site.api.call("members/list")[1]["is_caught_up"], "the node catches up")
+
+    machine.wipe()
+    site.members("remove", "2", "--yes")
+    assert machine.start("join", site.console, token)["node"] == 2
+    eventually(lambda: 2 in site.roles(), "the machine is a member again")
+
+
+@pytest.mark.full
 def test_a_cluster_is_founded_from_a_backup_and_joined(site, tmp_path):
     site.api.call("users/add", name="restored")
     loggos("backup", str(tmp_path / "backups"), "--profile", site.profile)

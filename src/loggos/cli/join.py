@@ -34,7 +34,7 @@ from loggos.cli.ports import check_ports_free
 from loggos.client.admin_api import CALL_TIMEOUT_S, CONNECT_TIMEOUT_S, AdminClient, describe_connect_error
 from loggos.client.errors import ConnectError
 from loggos.console.api.joining import Admission
-from loggos.node.config import NodeConfig, Ports, is_host, parse_address
+from loggos.node.config import NodeConfig, Ports, is_host, parse_address, read
 from loggos.security.join_tokens import ANOTHER_TOKEN, TOKEN_PREFIX, JoinToken, parse_token
 from loggos.security.profile import Profile
 from loggos.security.secrets_directory import SecretsDirectory
@@ -101,7 +101,8 @@ def enrol(
 ) -> NodeConfig:
     """Join this machine to a cluster with a one-time `token`, write its secrets and configuration, and return the latter.
 
-    This does not start the node, and can be repeated if it is interrupted.
+    This does not start the node, and can be repeated if it is interrupted. A machine that is still a member, and has only lost
+    its data, keeps its id and its configuration, and leaves the token unused.
     """
     _check_same_cluster(files, token)
     check_no_data(files)
@@ -115,7 +116,9 @@ def enrol(
     consoles = (join_address(*console),)
     api = AdminClient(consoles, _JoinerProfile((), consoles, "", "", ca))
     request = {"secret": token.secret, "claim": claim, "address": draft.address}
-    _check_reachable(api, draft, request)
+    if _probe(api, draft, {**request, "former": _former_membership(files)})["is_member"]:
+        warn("the token is not used, because this machine is still a member: its node copies its data from the others")
+        return update_config(files, machine)
     admission = msgspec.convert(call_repeatable(api, "members/join", **request, wants_vote=wants_vote), Admission)
 
     table = with_cluster_settings({**table, "cluster": admission.cluster, "id": admission.record.node}, admission.sections)
@@ -130,6 +133,18 @@ def enrol(
     files.write(JOIN_CLAIM, None)
     files.write(INIT_PENDING, None)
     return config
+
+
+def _former_membership(files: NodeFiles) -> tuple[int, int] | None:
+    """Return the id of this machine's node and the log slot in which it joined, or None if it has no record of that."""
+    if not files.is_configured:
+        return None
+    try:
+        config = validated(read(files.config), files)
+        record = SecretsRecordStore(config.security.secrets, config.id).read()
+    except ConfigError:  # joining again is the way to replace a damaged file
+        return None
+    return None if record is None else (record.node, record.joined)
 
 
 def _digest(token: JoinToken) -> str:
@@ -174,19 +189,20 @@ def fetch_authority(console: tuple[str, int], fingerprint: str) -> tuple[str, st
     raise CommandError(Situation.REJECTED, f"{reason}: check the address, or {ANOTHER_TOKEN}")
 
 
-def _check_reachable(api: AdminClient, config: NodeConfig, request: dict[str, Any]) -> None:
-    """Check that the cluster can connect to this joining machine's node-to-node port.
+def _probe(api: AdminClient, config: NodeConfig, request: dict[str, Any]) -> dict[str, Any]:
+    """Check that the cluster can connect to this joining machine's node-to-node port, and return the cluster's response.
 
     Raises CommandError if the cluster reaches another machine at that address.
     """
     family, _, _, _, address = socket.getaddrinfo(config.host, config.own_address[1], type=socket.SOCK_STREAM)[0]
     with socket.create_server(address, family=family, backlog=_PROBE_CONNECTIONS_MAX) as server:
-        expected = call_repeatable(api, "members/probe", **request)["sent"].encode()
+        response: dict[str, Any] = call_repeatable(api, "members/probe", **request)
+        expected = response["sent"].encode()
         server.settimeout(_PROBE_WAIT_S)
         with suppress(TimeoutError):
             for _ in range(_PROBE_CONNECTIONS_MAX):
                 with server.accept()[0] as connection, suppress(OSError):
                     connection.settimeout(_PROBE_WAIT_S)
                     if connection.recv(len(expected), socket.MSG_WAITALL) == expected:
-                        return
+                        return response
     raise CommandError(Situation.REJECTED, f"the cluster reaches another machine at {config.address}: correct --advertise")

@@ -31,13 +31,15 @@ class JoinRequest(Arguments, frozen=True):
     """The arguments of the admin API calls with which a machine joins the cluster.
 
     `secret` is from its one-time join token. `claim` identifies the machine, so that only it can repeat the call with that token
-    (security/join_tokens.py). `address` is where other nodes will reach it.
+    (security/join_tokens.py). `address` is where other nodes will reach it. If the machine has been a node before, `former` is
+    its id and the log slot in which it joined.
     """
 
     secret: Word
     claim: Word
     address: Word
     wants_vote: bool = True
+    former: tuple[int, int] | None = None
 
     def __repr__(self) -> str:
         return f"JoinRequest({self.address!r})"
@@ -110,12 +112,13 @@ def _checked_address(node: Node, address: str) -> tuple[str, int]:
     return host, port
 
 
-async def probe(call: Call, request: JoinRequest) -> dict[str, str]:
+async def probe(call: Call, request: JoinRequest) -> dict[str, str | bool]:
     """Test that the cluster can reach a joining machine: connect to its node-to-node port, and send a random word.
 
-    The word is also returned, so that the machine can check that the connection reached it and not another host.
+    The word is also returned, so that the machine can check that the connection reached it and not another host. The result
+    also says whether the machine is still a member, in which case it needs no token unless that is for replacing a node.
     """
-    await _valid_token(call, request)
+    token = await _valid_token(call, request)
     host, port = _checked_address(call.node, request.address)
     word = call.node.env.entropy.token(_PROBE_BYTES).hex()
     try:
@@ -127,7 +130,8 @@ async def probe(call: Call, request: JoinRequest) -> dict[str, str]:
         raise ApiError(f"the cluster cannot reach this machine at {request.address} ({reason.lower()}): {hint}", 409) from None
     transport.write(word.encode())
     transport.close()
-    return {"sent": word}
+    members = [(member.node, member.joined) for member in call.node.membership.members()]
+    return {"sent": word, "is_member": request.former in members and not token.replaces}
 
 
 async def join(call: Call, request: JoinRequest) -> Admission:
