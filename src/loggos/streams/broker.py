@@ -19,6 +19,7 @@ from loggos.base.limits import LEADER_CHANGE_MS, PARTITION_REVIEW_MS, STREAMS_RE
 from loggos.base.state_machine import Command, Outcome
 from loggos.node.config import NodeConfig
 from loggos.node.log_listeners import BaseLogListener
+from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.remote.client import RemoteLog
@@ -86,6 +87,10 @@ class BrokerContext(Protocol):
     @property
     def registration(self) -> RegistrationManager:
         """This broker's registration with the cluster, which heartbeats keep alive. Its epoch is the broker epoch."""
+
+    @property
+    def peer_check(self) -> PeerCheck:
+        """The check that the other end of a replication connection is a member of the cluster."""
 
     @property
     def locks(self) -> LockBinder:
