@@ -129,7 +129,7 @@ def test_a_join_that_fails_names_the_cause_and_changes_nothing(site, tmp_path):
 
     unused = site.token()
     assert site.api.call("members/revoke-tokens") == {"revoked": 3}  # with the two that `init` has printed
-    assert "was revoked" in site.machine().refused("join", site.console, unused.text, code=1)
+    assert "was revoked" in site.machine().refused("join", site.console, unused.text, code=3)
     site.members("remove", "2", "--yes")  # a machine that joined and never started
     assert site.roles() == {1: "voter"}
 
