@@ -51,6 +51,7 @@ def test_help_shows_no_python_types_and_keeps_its_examples(markup: Any, capsys: 
         text = command.get_help(typer.Context(command, info_name=path[-1])) + capsys.readouterr().out
         text = " ".join(re.sub(r"\x1b\[[\d;]*m", "", text).split())
         assert not re.search(r"\{\S+\}|<\w+", text), text
+        assert not re.search(r"\S… ", text), text  # how Rich ends a word that it has cut; without a terminal, it has 80 columns
         for example in re.findall(r"^Example: (.*)$", command.help, re.M):
             assert example.replace(" ", "") in text.replace(" ", ""), text
 

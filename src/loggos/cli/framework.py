@@ -31,6 +31,8 @@ ADDRESSES: Final = "HOST:PORT[,…]"
 SHORT_HELP: Final = {"help_option_names": ["-h", "--help"]}  # only for the tools: in Hadoop's syntax, -h has other meanings
 PASS_THROUGH: Final = {"allow_extra_args": True, "ignore_unknown_options": True}  # for options in Hadoop's syntax
 _PLACEHOLDERS: Final = {"int": "N", "float": "NUMBER", "path": "PATH", "str": "TEXT"}  # by Python type
+_HELP_COLUMNS_MIN: Final = 24  # for the description of an option
+_TABLE_MARGIN_COLUMNS: Final = 17  # the borders, the gaps between cells, and the mark of a required option
 
 
 def export_profile(context: typer.Context, path: Any) -> Any:
@@ -153,6 +155,25 @@ class _Command(TyperCommand):
         if "--cluster" in flags and flags["--cluster"].metavar == ADDRESSES and "--profile" not in flags:
             self.params.append(_profile_option())
         return _with_plain_placeholders(super().get_params(ctx))
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Write the help, as plain text if the terminal is so narrow that Typer's table would cut words."""
+        if self.rich_markup_mode is not None:
+            from rich.console import Console
+
+            if _table_width(self.get_params(ctx), ctx) > Console().width:
+                self.rich_markup_mode = None
+        super().format_help(ctx, formatter)
+
+
+def _table_width(parameters: Sequence[Any], ctx: Any) -> int:
+    """Return how many columns Typer's table of these parameters needs so that Rich, which narrows the widest cells, cuts none."""
+    shown = [each for each in parameters if not each.hidden]
+    options = [each for each in shown if isinstance(each, TyperOption)]
+    cells = [(",".join(each.opts), ",".join(each.secondary_opts), each.display_type_rich(ctx) or "") for each in options]
+    columns = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    words = [len(word) for each in shown for word in (each.help or "").split()]
+    return sum(columns) + max([_HELP_COLUMNS_MIN, *columns, *words]) + _TABLE_MARGIN_COLUMNS
 
 
 class CommandGroup(TyperGroup):
