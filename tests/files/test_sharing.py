@@ -76,6 +76,11 @@ def test_a_drain_is_complete_when_the_remaining_nodes_have_all_the_replicas_they
     assert "an upload is writing to node 3" in progress(blocks, 3, reduces_replication=True).blockers[0]
 
 
+def test_a_node_holds_a_block_that_it_need_not_hand_over():
+    found = progress(manager("abc", (1, 2, 3)), 3)
+    assert (found.blocks, found.held_blocks, found.held_bytes) == (0, 1, 100)
+
+
 def test_a_drain_names_the_node_that_it_waits_for():
     blocks = manager("abc", (1, 3))
     blocks.set_draining(3, is_draining=True)

@@ -24,6 +24,7 @@ class DrainProgress(msgspec.Struct, kw_only=True):
 
     - `is_down`: its broker and block store are not running.
     - `partitions`, `leaderships`, `blocks`, `block_bytes`: what it still has to hand over.
+    - `held_blocks`, `held_bytes`: all blocks that it stores, including those of which other nodes have enough replicas.
     - `blockers`: what holds the drain up and what to do, or nothing if it only needs time.
     - `lost_…` and `under_replicated_…`: the effect of removing the node at once. `lost_partitions` names the first few.
     - `can_remove`: it is draining, and either has handed everything over or is down and can be done without (safety rule 42).
@@ -36,6 +37,8 @@ class DrainProgress(msgspec.Struct, kw_only=True):
     leaderships: int = 0
     blocks: int = 0
     block_bytes: int = 0
+    held_blocks: int = 0
+    held_bytes: int = 0
     blockers: tuple[str, ...] = ()
     lost_partitions: tuple[str, ...] = ()
     lost_partition_count: int = 0
@@ -177,6 +180,8 @@ class DrainSurvey:
         if not (node in block.holders or is_last) or (block.is_sealed and not block.length):
             return
         progress = self._progress
+        progress.held_blocks += 1
+        progress.held_bytes += block.length
         serving = len([each for each in placement.in_service_holders(block, self._stores) if each != node])
         if is_last:
             progress.lost_blocks += block.length > 0

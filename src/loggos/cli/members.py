@@ -18,6 +18,7 @@ from loggos.cli.members_client import (
     Member,
     avoiding,
     call_repeatable,
+    describe_held,
     describe_loss,
     describe_remaining,
     find_member,
@@ -113,7 +114,7 @@ def _state(member: Member) -> str:
 
 def _row(member: Member) -> tuple[str, ...]:
     data = member["data"]
-    counts = (str(data["partitions"]), str(data["blocks"])) if data else ("", "")
+    counts = (str(data["partitions"]), str(data["held_blocks"])) if data else ("", "")
     role = "leader" if member["is_leader"] else member["role"]
     return (str(member["node"]), member["address"], role, _state(member), member["zone"], *counts)
 
@@ -205,7 +206,8 @@ def drain(
         call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication)
     progress = wait_for_drain(api, member, lambda each: cancel or not wait or each["partitions"] == each["blocks"] == 0)
     state = "draining" if progress["is_draining"] else "not draining"
-    print(json.dumps(progress) if as_json else f"Node {node} is {state}, and holds {describe_remaining(progress)}.")
+    data = describe_remaining(progress) if progress["is_draining"] else describe_held(progress)
+    print(json.dumps(progress) if as_json else f"Node {node} is {state}, and holds {data}.")
 
 
 @members_app.command()
@@ -233,7 +235,7 @@ def remove(
         raise CommandError(Situation.REJECTED, obstacle)
     api = avoiding(session.api, session.members, member)
     progress = call_repeatable(api, "members/progress", **member_id(member))
-    lines = [f"Node {node} at {member['address']} ({member['role']}, {_state(member)}) holds {describe_remaining(progress)}."]
+    lines = [f"Node {node} at {member['address']} ({member['role']}, {_state(member)}) holds {describe_held(progress)}."]
     if accept_loss and (loss := describe_loss(progress)):
         lines.append(f"It has the last copy of {loss}. What it cannot hand over is lost permanently.")
     warnings = voter_warnings([each for each in session.members if each is not member])

@@ -97,8 +97,13 @@ def voter_warnings(members: Sequence[Member]) -> list[str]:
     return warnings
 
 
+def describe_held(progress: Progress) -> str:
+    """Return the number of partitions and blocks that a node stores, in words."""
+    return describe_remaining({**progress, "blocks": progress["held_blocks"], "block_bytes": progress["held_bytes"]})
+
+
 def describe_remaining(progress: Progress) -> str:
-    """Return the number of partitions and blocks that a node holds, in words."""
+    """Return the number of partitions and blocks that a node still has to hand over, in words."""
     return f"{progress['partitions']} partitions and {progress['blocks']} blocks ({progress['block_bytes'] / 1e6:.0f} MB)"
 
 
