@@ -296,8 +296,11 @@ def _local_configs(data: Path, nodes: int, is_secured: bool) -> list[NodeConfig]
     from loggos.app.backup.restore import check_empty
     from loggos.cli.up import UpOptions, node_configs
     from loggos.node.config import Ports
+    from loggos.storage import identity
 
     configs = node_configs(UpOptions(nodes, secure=is_secured), data.resolve(), [Ports(0, 0, 0)] * nodes)
+    if (data / identity.PATH).exists():
+        raise ConfigError(f"{data} holds the data of a node: a restore overwrites nothing, so name an empty directory")
     for directory in data.glob("node*"):
         check_empty(directory)
     return configs

@@ -82,7 +82,7 @@ def erase_file(
         lines = [f"This permanently deletes {copy}" for copy in copies] or [f"The trash has no copy of {path}."]
         _confirm([*lines, "All blocks that hold bytes of deleted files will be rewritten."])
     erasure = api.call("erase/file", path=path, snapshots_checked=snapshots_checked, timeout_s=ERASURE_TIMEOUT_S)
-    lines = [f"Deleted {copy}" for copy in erasure["deleted"]] or [f"Deleted no copy of {path} from the trash."]
+    lines = [f"Deleted {copy}" for copy in erasure["deleted"]] or [f"The trash has no copy of {path}."]
     lines.append(f"Found bytes of deleted files in {erasure['repacked_blocks']} shared block(s).")
     _report(erasure, lines, f"bytes of a file that was deleted at {path}", as_json=as_json)
 

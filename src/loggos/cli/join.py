@@ -76,7 +76,10 @@ def parse_console(address: str) -> tuple[str, int]:
     """Return the host and port of a node's console. The port is optional. Raises ConfigError."""
     if TOKEN_PREFIX in address and len(address) > 64:  # the error must not quote a token
         raise ConfigError("the address of a node goes before the token: loggos join ADDRESS TOKEN")
-    return (address, Ports().console) if is_host(address) else parse_address(address)
+    try:
+        return (address, Ports().console) if is_host(address) else parse_address(address)
+    except ConfigError:
+        raise ConfigError(f"the address {address!r} is not host:port: write for example 10.0.0.1:{Ports().console}") from None
 
 
 def join(
@@ -173,7 +176,8 @@ def fetch_authority(console: tuple[str, int], fingerprint: str) -> tuple[str, st
         try:
             connection.connect()
         except OSError as error:
-            raise ConnectError(f"cannot connect to {address}: {describe_connect_error(error)}") from None
+            hint = "" if isinstance(error, ssl.SSLError) else ": check the address, that its node runs, and any firewall"
+            raise ConnectError(f"cannot connect to {address}: {describe_connect_error(error)}{hint}") from None
         try:
             own_host = connection.sock.getsockname()[0]
             connection.sock.settimeout(CALL_TIMEOUT_S)

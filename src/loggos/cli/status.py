@@ -119,7 +119,9 @@ def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[st
             responds = process_health == OK and is_bound and probe(addresses[name], protocol, timeout_s) is None
             found[name] = addresses[name], UNREACHABLE if process_health == OK and not responds else process_health
     if "consolePort" in settings:
-        found["console"] = f"{entry['address'].rpartition(':')[0]}:{settings['consolePort']}", OK if document else UNREACHABLE
+        console = f"{entry['address'].rpartition(':')[0]}:{settings['consolePort']}"
+        is_denied = not document and current_profile() is not None and probe(console, HTTP, timeout_s) is None
+        found["console"] = console, OK if document or is_denied else UNREACHABLE
     if "peer" in document:
         found["peer"] = document["peer"], OK  # the node has a leader, so its peer protocol works
     found |= {name: (addresses[name], process_health) for name in _INTERNAL_SERVICES if name in addresses}

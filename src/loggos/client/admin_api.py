@@ -58,11 +58,13 @@ class AdminClient:
         lost after the call was sent.
         """
         reasons: dict[str, str] = {}
+        unreachable = 0
         for address in sorted(self.consoles, key=lambda each: each != self._last_served):
             try:
                 connection = self._connect(address)
             except OSError as error:
                 reasons[address] = describe_connect_error(error)
+                unreachable += not isinstance(error, ssl.SSLError)
                 continue
             status, result = self._exchange(connection, route, msgspec.json.encode(arguments), timeout_s)
             if status == _NOT_READY:
@@ -74,8 +76,8 @@ class AdminClient:
             else:
                 self._last_served = address
                 return result
-        details = "; ".join(f"{address}: {reason}" for address, reason in reasons.items())
-        raise ConnectError(f"cannot use the admin API at {details or 'any address'}")
+        hint = ". Start a node, or name one that runs with --console" if unreachable == len(reasons) else ""
+        raise ConnectError(f"cannot use the admin API at {_by_reason(reasons) or 'any address'}{hint}")
 
     def _connect(self, address: str) -> http.client.HTTPConnection:
         try:
@@ -111,6 +113,14 @@ class AdminClient:
         if response.status == http.client.OK:
             return response.status, msgspec.json.decode(data) if is_json else data
         return response.status, msgspec.json.decode(data)["error"] if is_json else data[:300].decode(errors="replace").strip()
+
+
+def _by_reason(reasons: dict[str, str]) -> str:
+    """Return the failures at several addresses as one line, in which each reason appears once."""
+    addresses: dict[str, list[str]] = {}
+    for address, reason in reasons.items():
+        addresses.setdefault(reason, []).append(address)
+    return "; ".join(f"{','.join(each)}: {reason}" for reason, each in addresses.items())
 
 
 def node_profile(secrets: SecretsDirectory, cluster: Sequence[str], consoles: Sequence[str]) -> Profile:

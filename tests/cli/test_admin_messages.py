@@ -1,0 +1,31 @@
+"""How the administrative commands find a cluster, and what they say after common mistakes. No node runs here."""
+
+import pytest
+
+from loggos.base.errors import ConfigError
+from loggos.cli.backup import _local_configs
+from loggos.cli.join import fetch_authority, parse_console
+from loggos.client.admin_api import AdminClient
+from loggos.client.errors import ConnectError
+from loggos.storage import identity
+from tests.reserved_ports import reserved_base
+
+
+def test_nodes_that_are_down_are_named_once_with_what_to_do():
+    port = reserved_base(1)
+    consoles = [f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"]
+    with pytest.raises(ConnectError, match=f"at {','.join(consoles)}: connection refused. Start a node, .* --console$"):
+        AdminClient(consoles).call("members/list")
+    with pytest.raises(ConnectError, match="connection refused: check the address, that its node runs, and any firewall"):
+        fetch_authority(("127.0.0.1", port), "")
+
+
+def test_a_url_for_join_gets_an_example_with_the_console_port():
+    with pytest.raises(ConfigError, match=r"for example 10\.0\.0\.1:8080"):
+        parse_console("https://node1:8080")
+
+
+def test_a_rehearsal_is_not_restored_into_the_directory_of_a_node(tmp_path):
+    (tmp_path / identity.PATH).touch()
+    with pytest.raises(ConfigError, match="holds the data of a node"):
+        _local_configs(tmp_path, 3, False)
