@@ -3,12 +3,25 @@
 import pytest
 
 from loggos.base.errors import ConfigError
+from loggos.cli.admin_options import admin_client
 from loggos.cli.backup import _local_configs
+from loggos.cli.init_cluster import prepare_founder
 from loggos.cli.join import fetch_authority, parse_console
+from loggos.cli.node_files import NodeFiles
+from loggos.cli.node_settings import MachineOptions
 from loggos.client.admin_api import AdminClient
 from loggos.client.errors import ConnectError
+from loggos.security.state_machine import NODE_USER
 from loggos.storage import identity
 from tests.reserved_ports import reserved_base
+
+
+def test_a_command_that_names_no_cluster_signs_in_with_the_node_of_this_machine(tmp_path):
+    files = NodeFiles.locate(tmp_path / "data")
+    config = prepare_founder(files, MachineOptions("127.0.0.1", reserved_base(1)))
+    api = admin_client(None, find_node=lambda: files.directory)
+    assert (api.consoles, api.profile.user) == ((config.console_address,), NODE_USER)
+    assert admin_client(None, "elsewhere:8080", find_node=lambda: files.directory).profile is None
 
 
 def test_nodes_that_are_down_are_named_once_with_what_to_do():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -9,7 +11,7 @@ import typer
 
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES, GivenCluster
+from loggos.cli.framework import ADDRESSES, DEFAULT_CLUSTER, GivenCluster
 from loggos.cli.framework import ProfileOption as ProfileOption
 
 if TYPE_CHECKING:
@@ -26,15 +28,52 @@ SecretsOption = Annotated[
 ]
 
 
-def admin_client(profile: Path | None, console: str = "", secrets: Path | None = None, cluster: str = "") -> AdminClient:
+def own_node_directory() -> Path | None:
+    """Return the default configuration directory if a node is configured there, and otherwise None.
+
+    Raises ConfigError if the system-wide directory exists but this user cannot read it.
+    """
+    from loggos.cli.node_files import SYSTEM_DIRECTORY, NodeFiles, default_directories
+
+    files = NodeFiles(*default_directories())
+    if files.is_configured:
+        return files.directory
+    if SYSTEM_DIRECTORY.is_dir() and not os.access(SYSTEM_DIRECTORY, os.R_OK):
+        raise ConfigError(f"this user cannot read {SYSTEM_DIRECTORY}: use sudo, or name a profile with --profile")
+    return None
+
+
+def node_client(directory: Path, console: str = "") -> AdminClient:
+    """Return an admin API client that signs in with the secrets of the node whose configuration is in `directory`."""
+    from loggos.app.services.registry import sections
+    from loggos.cli.node_files import NodeFiles
+    from loggos.cli.node_settings import as_seen_locally
+    from loggos.node.config import load
+
+    config = load(NodeFiles.locate(None, directory).config, sections=sections())
+    secrets = Path(config.security.secrets) if config.security.is_enabled else None
+    return admin_client(None, console or as_seen_locally(config).console_address, secrets)
+
+
+def admin_client(
+    profile: Path | None,
+    console: str = "",
+    secrets: Path | None = None,
+    cluster: str = "",
+    find_node: Callable[[], Path | None] = own_node_directory,
+) -> AdminClient:
     """Return a client of the admin API. `secrets` takes precedence over `profile`.
 
-    With neither, the cluster must be unsecured, and its console is found through the ZooKeeper addresses in `cluster`.
+    If nothing names a cluster, the client uses this machine's node, whose configuration directory `find_node` returns. Otherwise
+    a cluster without credentials must be unsecured, and its console is found through the ZooKeeper addresses in `cluster`.
     """
     from loggos.client.admin_api import AdminClient, node_profile
     from loggos.security.profile import load_profile
     from loggos.security.secrets_directory import SecretsDirectory
 
+    is_unspecified = profile is None and secrets is None and not console and cluster in ("", DEFAULT_CLUSTER)
+    if is_unspecified and (directory := find_node()) is not None:
+        return node_client(directory)
     consoles = [address.strip() for address in console.split(",") if address.strip()]
     if secrets is not None:
         consoles = consoles or [DEFAULT_CONSOLE]
@@ -49,7 +88,7 @@ def admin_client(profile: Path | None, console: str = "", secrets: Path | None =
 
 def secured_admin_client(profile: Path | None, console: str = "", secrets: Path | None = None) -> AdminClient:
     """Return a client of the admin API for a command that exists only on a secured cluster."""
-    if profile is None and secrets is None:
+    if profile is None and secrets is None and (console or own_node_directory() is None):
         raise ConfigError(
             "this command needs an administrator: name a profile with --profile or LOGGOS_PROFILE, or use --secrets"
         )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -11,7 +10,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
-from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client
+from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client, node_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.members_client import (
@@ -29,7 +28,6 @@ from loggos.cli.members_client import (
     voter_warnings,
     wait_for_drain,
 )
-from loggos.cli.node_files import SYSTEM_DIRECTORY, NodeFiles, default_directories
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 
@@ -66,35 +64,11 @@ def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: 
 
     Without options, it signs in with the secrets of this machine's node. A `profile` file gets the nodes' current addresses.
     """
-    is_unspecified = profile is None and secrets is None and not console and cluster == DEFAULT_CLUSTER
-    if config_dir is None and is_unspecified:
-        config_dir = _own_node_directory()
-    if config_dir is not None:
-        from loggos.app.services.registry import sections
-        from loggos.cli.node_settings import as_seen_locally
-        from loggos.node.config import load
-
-        config = load(NodeFiles.locate(None, config_dir).config, sections=sections())
-        secrets = Path(config.security.secrets)
-        console = console or as_seen_locally(config).console_address
-    api = admin_client(profile, console, secrets, cluster)
-    session = _Session(api, api.call("members/list"), profile if secrets is None else None)
+    api = admin_client(profile, console, secrets, cluster) if config_dir is None else node_client(config_dir, console)
+    session = _Session(api, api.call("members/list"), profile if secrets is None and config_dir is None else None)
     if session.profile is not None:
         refresh_profile(api, session.profile)
     return session
-
-
-def _own_node_directory() -> Path | None:
-    """Return the default configuration directory if a node is configured there, and otherwise None.
-
-    Raises ConfigError if the system-wide directory exists but this user cannot read it.
-    """
-    files = NodeFiles(*default_directories())
-    if files.is_configured:
-        return files.directory
-    if SYSTEM_DIRECTORY.is_dir() and not os.access(SYSTEM_DIRECTORY, os.R_OK):
-        raise ConfigError(f"this user cannot read {SYSTEM_DIRECTORY}: use sudo, or name a profile with --profile")
-    return None
 
 
 def _confirm(description: str, yes: bool) -> None:
