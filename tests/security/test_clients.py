@@ -109,6 +109,8 @@ def test_commands_and_jobs_use_the_profile(secured, alice, tmp_path):
     assert b"2" in loggos("fs", "cat", "/alice/out/part-*", "--profile", alice).stdout
     (node,) = loggos_json("status", "--profile", secured.admin_path)["nodes"]
     assert {service["health"] for service in node["services"].values()} == {"ok"} and "kafka" in node["services"]
+    (node,) = loggos_json("status", "--profile", alice)["nodes"]
+    assert node["services"]["console"]["health"] == "ok", "it responds, although alice may not read it"
 
 
 @pytest.mark.process

@@ -62,7 +62,9 @@ class TopicLookup:
             if error_of_kafka.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
                 return None
             if error_of_kafka.code() in _PERMANENT:
-                raise TopicError(f"cannot use topic {topic!r}: {error_of_kafka.str()}") from None
+                is_denied = error_of_kafka.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+                hint = ": ask an administrator for `loggos grant`" if is_denied else ""
+                raise TopicError(f"cannot use topic {topic!r}: {error_of_kafka.str()}{hint}") from None
             self.close()
             self._check_admitted(topic)
             reason = self.errors.distrust or error_of_kafka.str()
