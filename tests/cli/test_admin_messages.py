@@ -1,10 +1,14 @@
 """How the administrative commands find a cluster, and what they say after common mistakes. No node runs here."""
 
+import os
+
 import pytest
+import typer
 
 from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import admin_client
 from loggos.cli.backup import _local_configs
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, names_cluster
 from loggos.cli.init_cluster import prepare_founder
 from loggos.cli.join import fetch_authority, parse_console
 from loggos.cli.node_files import NodeFiles
@@ -22,6 +26,19 @@ def test_a_command_that_names_no_cluster_signs_in_with_the_node_of_this_machine(
     api = admin_client(None, find_node=lambda: files.directory)
     assert (api.consoles, api.profile.user) == ((config.console_address,), NODE_USER)
     assert admin_client(None, "elsewhere:8080", find_node=lambda: files.directory).profile is None
+
+
+def test_the_default_address_names_a_cluster_if_the_user_gives_it():
+    """Otherwise `erase` and `members remove` would act on this machine's node, which may belong to another cluster."""
+    app = typer.Typer()
+
+    @app.command()
+    def is_named(cluster: ClusterOption = DEFAULT_CLUSTER):
+        return names_cluster(cluster)
+
+    assert app(["--cluster", DEFAULT_CLUSTER], standalone_mode=False) is True
+    if not {"LOGGOS_CLUSTER", "LOGGOS_PROFILE"} & os.environ.keys():
+        assert app([], standalone_mode=False) is False
 
 
 def test_nodes_that_are_down_are_named_once_with_what_to_do():

@@ -11,7 +11,7 @@ import typer
 
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES, DEFAULT_CLUSTER, GivenCluster
+from loggos.cli.framework import ADDRESSES, GivenCluster, names_cluster
 from loggos.cli.framework import ProfileOption as ProfileOption
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ def admin_client(
     from loggos.security.profile import load_profile
     from loggos.security.secrets_directory import SecretsDirectory
 
-    is_unspecified = profile is None and secrets is None and not console and cluster in ("", DEFAULT_CLUSTER)
+    is_unspecified = profile is None and secrets is None and not console and not names_cluster(cluster)
     if is_unspecified and (directory := find_node()) is not None:
         return node_client(directory)
     consoles = [address.strip() for address in console.split(",") if address.strip()]

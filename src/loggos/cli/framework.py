@@ -62,16 +62,19 @@ def default_cluster() -> str:
 
 
 class GivenCluster(str):
-    """A value of --cluster that the user has given together with a profile. The profile's addresses must not replace it."""
+    """A value of --cluster that the user has given. Neither a profile's addresses nor this machine's node may replace it."""
 
     __slots__ = ()
+
+
+def names_cluster(cluster: str) -> bool:
+    """Return whether a value of --cluster names a cluster. The default address does only if the user has given it."""
+    return isinstance(cluster, GivenCluster) or cluster not in ("", DEFAULT_CLUSTER)
 
 
 def _cluster_or_profile(context: typer.Context, cluster: str) -> str:
     """Return the value of --cluster, which by default is the ZooKeeper addresses of the user's profile, if there is one."""
     source = context.get_parameter_source("cluster")
-    if not os.environ.get(PROFILE_VARIABLE):
-        return cluster
     if source is not None and source.name != "DEFAULT":
         return GivenCluster(cluster)
     try:
