@@ -92,7 +92,10 @@ def secured_admin_client(profile: Path | None, console: str = "", secrets: Path 
         raise ConfigError(
             "this command needs an administrator: name a profile with --profile or LOGGOS_PROFILE, or use --secrets"
         )
-    return admin_client(profile, console, secrets)
+    api = admin_client(profile, console, secrets)
+    if api.profile is None:
+        raise ConfigError("this machine's node is not secured, so it has no users: see `loggos secure --help`, or use --profile")
+    return api
 
 
 def _discover_consoles(cluster: str) -> list[str]:

@@ -202,6 +202,8 @@ def verify(
     repository = Repository(url)
     with working() as progress:
         found = Verifier(repository, progress).check([name] if name else repository.existing_names())
+    if not found:
+        raise CommandError(Situation.NEGATIVE_RESULT, "a prune has deleted every backup that was being verified: verify again")
     if as_json:
         print(json.dumps({"backups": [{"name": each, "problems": problems} for each, problems in found.items()]}))
     for each, problems in () if as_json else found.items():

@@ -417,9 +417,6 @@ def _reasons_from_nodes(what: str, cluster: str) -> list[str]:
         return [*_state_from_brokers(what, _brokers_of(cluster)), "no console gave reasons: they need describe on the cluster"]
     if not any(responses):
         check_service(",".join(addresses), "kafka", "Kafka", "streams")
-        if profile := current_profile():
-            grant = f"loggos grant {profile.user} cluster --op describe"
-            raise Situation.NOT_ADMITTED.error(address=cluster, reason=f"no console responds to this user: ask for `{grant}`")
         raise Situation.NO_CLUSTER.error(
             address=cluster, reason="no console responds to this machine and user", option="--cluster"
         )

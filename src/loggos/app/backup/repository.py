@@ -6,7 +6,8 @@
 
 A backup relies on objects that no manifest lists yet, so backups and prunes exclude each other. Each writes its own lock before
 it looks for those of the other kind. That needs no atomic operation, only a store whose listings show completed writes. An
-abandoned lock is deleted, never just ignored. So a holder whose files still exist has been alone, whatever the clocks show.
+abandoned lock is deleted, never just ignored. So a holder whose files still exist has been alone. Only a clock that is so far
+ahead that it takes a running prune's lock for abandoned breaks this: that prune deletes on until it next renews the lock.
 """
 
 from __future__ import annotations
