@@ -121,6 +121,23 @@ def test_a_node_that_is_behind_neither_serves_a_removed_administrator_nor_reject
     assert run_cluster(3, scenario) == []
 
 
+def test_a_node_without_a_leader_does_not_hold_the_call_of_a_removed_administrator_until_it_has_one():
+    async def scenario(cluster):
+        await cluster.change(AddUser("former", ("admin",), CREDENTIAL))
+        await cluster.change(AddUser("other", ("admin",), CREDENTIAL))
+        await until(lambda: "other" in cluster.nodes["n3"].access.users.users)
+        cluster.env.network.isolate("n3")
+        await until(lambda: not cluster.nodes["n3"].is_serving)
+        await cluster.change(RemoveUser("former"))
+        assert await cluster.status_of("n3", "other", "users/list") == 200
+        erasure = asyncio.ensure_future(cluster.status_of("n3", "former", "erase/key", b'{"topic": "t", "key": "a2V5"}'))
+        await asyncio.sleep(0.1)
+        cluster.env.network.heal()
+        assert await erasure == 503  # 409, for the missing topic, would mean that the erasure had begun
+
+    assert run_cluster(3, scenario) == []
+
+
 def test_a_node_of_an_enforcing_cluster_does_not_run_without_its_security_section():
     async def restart_unsecured(cluster):
         await asyncio.sleep(1)

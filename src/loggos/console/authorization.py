@@ -29,6 +29,8 @@ CATCH_UP_TIMEOUT_S: Final = 5.0  # with the delay of a failed sign-in, this stil
 _OPEN_COMMANDS: Final = ("ruok", "isro", "is_read_only", "srvr", "server_stats")
 _OPEN_PAGES: Final = {"/health", "/live", *(f"/commands/{name}" for name in _OPEN_COMMANDS)}
 _MONITOR_PAGES: Final = {"/", "/metrics", "/status", "/commands/mntr", "/commands/monitor"}
+# These only read, and work without a leader. Any other call could wait until there is one again, and then make its change.
+_LEADERLESS_CALLS: Final = {"security/status", "users/list", "grants/list", "backup/node", "backup/state", "backup/data"}
 
 
 def page_right(path: str) -> Right:
@@ -90,7 +92,7 @@ class Gateway:
             raise ApiError("the admin API of a secured node requires TLS: use https://", 403)
         if self._node.member.replica is None and route.right is not Right.ANYONE:
             raise NotReadyError("this node is still starting: try again, or use another node")
-        if route.right is Right.ADMIN and self._access.is_enabled and self._node.is_serving:
+        if route.right is Right.ADMIN and self._access.is_enabled and (self._node.is_serving or name not in _LEADERLESS_CALLS):
             await self._require_current_users()
         principal = await self._admit(request, route.right)
         if route.right is not Right.ANYONE:
@@ -113,6 +115,8 @@ class Gateway:
 
         A node that lags behind can still forward commands to the leader, and must not do that for a removed administrator.
         """
+        if not self._node.is_serving:
+            raise NotReadyError("the cluster has no leader: start a majority of its nodes")
         with suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 if await self._access.catch_up():
