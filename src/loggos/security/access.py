@@ -256,7 +256,7 @@ class AccessControl:
             principal = connection.principal
             key = (principal.name, principal.credential, connection.client.host)
             if key not in current:
-                current[key] = self._current(*key)
+                current[key] = self.current_rights(*key)
             latest = current[key]
             if latest == principal:
                 continue
@@ -266,7 +266,8 @@ class AccessControl:
                 self.untrack(connection)
                 connection.close()
 
-    def _current(self, name: str, credential: int, host: str) -> Principal | None:
+    def current_rights(self, name: str, credential: int, host: str) -> Principal | None:
+        """Return the rights of the user `name` at the address `host`, or None if it or its secret `credential` was removed."""
         if not name:
             return self.anonymous
         return _NODE if name == NODE_USER else self.users.principal(name, credential, host)

@@ -11,7 +11,16 @@ from loggos.base.limits import KAFKA_ACLS_PER_COMMAND_MAX
 from loggos.protocols.kafka.errors import Code
 from loggos.security.credentials import make_credential
 from loggos.security.grants import CLUSTER_NAME, Grant, Operation, ResourceType
-from loggos.security.state_machine import NODE_USER, RESOURCE_NAME_CHARS_MAX, USERS, AddUser, AlterScram, ChangeGrants
+from loggos.security.state_machine import (
+    NODE_USER,
+    RESOURCE_NAME_CHARS_MAX,
+    USERS,
+    AddUser,
+    AlterScram,
+    ChangeGrants,
+    RemoveUser,
+    SetRoles,
+)
 from loggos.streams.kafka.acls import ANY, PatternType, Permission
 from tests.streams.kafka.secured_broker import HOST, SECRET, secured_broker
 from tests.streams.kafka.test_sasl import is_served, scram
@@ -206,3 +215,25 @@ def test_only_an_administrator_can_take_over_a_user_who_is_more_than_a_kafka_cli
         # The state machine checks again, because the user may have changed since the broker looked.
         assert not broker.call(broker.log.apply, USERS, AlterScram(name, is_delegated=True).encoded()).is_done
     assert list(broker.users.users) == users
+
+
+@pytest.mark.parametrize("unapplied", [RemoveUser("former"), SetRoles("former", ()), None], ids=["removed", "demoted", "cut-off"])
+@pytest.mark.parametrize("api", ["CreateAcls", "DeleteAcls", "AlterUserScramCredentials"])
+def test_a_broker_that_is_behind_changes_no_rights_for_a_former_administrator(broker, api, unapplied):
+    broker.add_user("root", MANAGER, roles=("admin",))
+    broker.add_user("former", roles=("admin",))
+    former = broker.signed_in("former")
+    before = broker.users.users.get("root"), list(broker.users.grants)
+    if unapplied is None:
+        broker.log.has_quorum = False
+    else:
+        broker.log.on_barrier = lambda: broker.log.apply(USERS, unapplied.encoded())
+    version, message = {
+        "CreateAcls": (3, {"creations": [acl()]}),
+        "DeleteAcls": (3, {"filters": [acl_filter()]}),
+        "AlterUserScramCredentials": (0, {"upsertions": [upsertion("root")], "deletions": []}),
+    }[api]
+    assert former.ask(api, version, message) is None
+    broker.log.has_quorum = True
+    assert described(broker.signed_in("root")) == [CLUSTER_NAME]
+    assert (broker.users.users.get("root"), list(broker.users.grants)) == before

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any, Final
 
+from loggos.base.errors import NotReadyError
 from loggos.base.limits import KAFKA_ACL_FILTERS_MAX, KAFKA_ACLS_PER_COMMAND_MAX
 from loggos.base.state_machine import Command, CommandRejectedError, Outcome
 from loggos.node.config import parse_ip
@@ -51,6 +52,21 @@ class Permission(IntEnum):
 def error_fields(failure: KafkaError) -> dict[str, Any]:
     """Return the `error_code` and `error_message` fields of a Kafka response entry that reports the exception `failure`."""
     return {"error_code": failure.code, "error_message": failure.reason}
+
+
+async def confirm_may_change_users(caller: Caller) -> None:
+    """Catch up with the metadata log, and check that the client still has the rights with which its request was authorized.
+
+    A broker that lags behind can still propose commands, and must not do that for a removed administrator. Raises NotReadyError,
+    which closes the connection, so that the client retries with its current rights.
+    """
+    earlier = caller.principal
+    if not await caller.access.catch_up():
+        raise NotReadyError("this broker has not caught up with the cluster's users and grants")
+    latest = caller.access.current_rights(earlier.name, earlier.credential, caller.client.host)
+    may_alter = latest is not None and latest.allows(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
+    if not may_alter or (earlier.is_admin and not (latest and latest.is_admin)):
+        raise NotReadyError("the client's rights have changed")
 
 
 async def change_users(
@@ -212,6 +228,7 @@ async def create_acls(broker: Broker, request: Request) -> Response:
     caller = caller_of(request)
     if caller.principal.is_anonymous:
         return security.create_acls(broker, request)
+    await confirm_may_change_users(caller)
     parsed: list[Grant | KafkaError] = []
     for acl in request.message.creations:
         try:
@@ -231,7 +248,7 @@ async def delete_acls(broker: Broker, request: Request) -> Response:
     if len(filters) > KAFKA_ACL_FILTERS_MAX:
         failure = KafkaError(Code.POLICY_VIOLATION, f"a request can have at most {KAFKA_ACL_FILTERS_MAX} filters: send several")
         return {"filter_results": [error_fields(failure)] * len(filters)}
-    await caller.access.catch_up()
+    await confirm_may_change_users(caller)
     return {"filter_results": [await _delete_matching(broker, caller, wanted) for wanted in filters]}
 
 

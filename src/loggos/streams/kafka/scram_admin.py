@@ -15,7 +15,7 @@ from loggos.security.credentials import SCRAM_HASHES, SCRAM_ITERATIONS, ScramVer
 from loggos.security.state_machine import AlterScram, UsersStateMachine
 from loggos.streams.broker import Broker
 from loggos.streams.kafka import security
-from loggos.streams.kafka.acls import DONE, change_users, error_fields
+from loggos.streams.kafka.acls import DONE, change_users, confirm_may_change_users, error_fields
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.authorization import caller_of
 from loggos.streams.kafka.callers import Caller
@@ -59,7 +59,7 @@ async def alter_users(broker: Broker, request: Request) -> Response:
     caller = caller_of(request)
     if caller.principal.is_anonymous:
         return security.alter_users(broker, request)
-    await caller.access.catch_up()
+    await confirm_may_change_users(caller)
     by_user: dict[str, list[Any]] = {}
     for entry in (*request.message.deletions, *request.message.upsertions):
         by_user.setdefault(entry.name, []).append(entry)
