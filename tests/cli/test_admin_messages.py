@@ -9,8 +9,8 @@ from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import admin_client
 from loggos.cli.backup import _local_configs
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, names_cluster
-from loggos.cli.init_cluster import prepare_founder
-from loggos.cli.join import fetch_authority, parse_console
+from loggos.cli.init_cluster import StartOptions, prepare_founder
+from loggos.cli.join import fetch_authority, join, parse_console
 from loggos.cli.node_files import NodeFiles
 from loggos.cli.node_settings import MachineOptions
 from loggos.client.admin_api import AdminClient
@@ -53,6 +53,12 @@ def test_nodes_that_are_down_are_named_once_with_what_to_do():
 def test_a_url_for_join_gets_an_example_with_the_console_port():
     with pytest.raises(ConfigError, match=r"for example 10\.0\.0\.1:8080"):
         parse_console("https://node1:8080")
+
+
+def test_join_spends_no_token_on_a_directory_with_an_unfinished_restore(tmp_path):
+    (tmp_path / identity.RESTORING).mkdir()
+    with pytest.raises(ConfigError, match="restore into the data directory has not finished"):
+        join(NodeFiles.locate(tmp_path), "127.0.0.1:1", None, MachineOptions("127.0.0.1"), StartOptions(), wants_vote=True)
 
 
 def test_a_rehearsal_is_not_restored_into_the_directory_of_a_node(tmp_path):

@@ -39,6 +39,7 @@ from loggos.security.join_tokens import ANOTHER_TOKEN, TOKEN_PREFIX, JoinToken, 
 from loggos.security.profile import Profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import NO_CHECK_TIME
+from loggos.storage.identity import check_no_unfinished_restore
 
 _TOKEN_CHARS_MAX: Final = 4_096
 _CERTIFICATES_BYTES_MAX: Final = 64 << 10
@@ -88,6 +89,7 @@ def join(
     """Add this machine to the cluster at `address` unless it has joined already, and start its node. Return the exit code."""
     console = parse_console(address)
     start.check(files)
+    check_no_unfinished_restore([path.name for path in files.data.glob("*")])  # before the token is spent
     if files.is_configured and (token is None or files.read(JOIN_DONE) == _digest(token)):
         return start_member(files, update_config(files, machine), start)
     if token is None:
