@@ -120,7 +120,8 @@ class _Option(TyperOption):
         """Return the placeholder for the option's value, or None for a flag."""
         if self.is_flag:
             return None
-        shown = super().display_type_rich(ctx)
+        is_recent = hasattr(TyperOption, "display_type_rich")  # Typer 0.26 lacks it
+        shown = super().display_type_rich(ctx) if is_recent else self.make_metavar(ctx)
         python_type = re.match(r"<(?:list\[)?(int|float|path|str)\b", shown or "", re.IGNORECASE)
         return _PLACEHOLDERS[python_type[1].lower()] if python_type else shown
 
