@@ -121,7 +121,7 @@ class _Option(TyperOption):
         if self.is_flag:
             return None
         is_recent = hasattr(TyperOption, "display_type_rich")  # Typer 0.26 lacks it
-        shown = super().display_type_rich(ctx) if is_recent else self.make_metavar(ctx)
+        shown = super().display_type_rich(ctx) if is_recent else self.make_metavar(ctx)  # type: ignore[attr-defined]
         python_type = re.match(r"<(?:list\[)?(int|float|path|str)\b", shown or "", re.IGNORECASE)
         return _PLACEHOLDERS[python_type[1].lower()] if python_type else shown
 
