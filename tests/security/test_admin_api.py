@@ -56,6 +56,7 @@ def test_a_monitoring_user_reads_metrics_but_no_paths(secured):
     assert get(monitor, "/commands/dump")[0] == 403
     assert get(secured.add_user("no-monitor"), "/metrics")[0] == 403
     assert get(secured.admin, "/commands/dump")[0] == 200
+    assert get(monitor, "/why/topic/t/" + "1" * 5000)[0] == 404  # more digits than int() converts
 
 
 def test_every_administrative_route_refuses_an_ordinary_user(secured):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import TYPE_CHECKING, Annotated, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from loggos.streams.broker import Broker
 
 logger = logging.getLogger(__name__)
+_PARTITION_DIGITS_MAX: Final = 10  # a partition's number has 32 bits, and int() raises for thousands of digits
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 Positive = Annotated[int, msgspec.Meta(ge=1)]
 NonNegative = Annotated[int, msgspec.Meta(ge=0)]
@@ -115,7 +116,7 @@ class StreamsNodeService(DataService):
         machine = cast(StreamsMachine, self.machine)
         if len(what) == 2 and what[0] == "group":
             return diagnostics.explain_group(machine, what[1])
-        if len(what) == 3 and what[0] == "topic" and what[2].isdecimal():
+        if len(what) == 3 and what[0] == "topic" and what[2].isdecimal() and len(what[2]) <= _PARTITION_DIGITS_MAX:
             return diagnostics.explain_partition(machine, what[1], int(what[2]))
         return []
 
