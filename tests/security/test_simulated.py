@@ -129,7 +129,9 @@ def test_a_node_without_a_leader_does_not_hold_the_call_of_a_removed_administrat
         cluster.env.network.isolate("n3")
         await until(lambda: not cluster.nodes["n3"].is_serving)
         await cluster.change(RemoveUser("former"))
-        assert await cluster.status_of("n3", "other", "users/list") == 200
+        assert await cluster.status_of("n3", "other", "backup/node") == 200
+        for route in ("users/list", "grants/list", "backup/state", "backup/data"):
+            assert await cluster.status_of("n3", "former", route) == 503, route
         erasure = asyncio.ensure_future(cluster.status_of("n3", "former", "erase/key", b'{"topic": "t", "key": "a2V5"}'))
         await asyncio.sleep(0.1)
         cluster.env.network.heal()

@@ -29,8 +29,8 @@ CATCH_UP_TIMEOUT_S: Final = 5.0  # with the delay of a failed sign-in, this stil
 _OPEN_COMMANDS: Final = ("ruok", "isro", "is_read_only", "srvr", "server_stats")
 _OPEN_PAGES: Final = {"/health", "/live", *(f"/commands/{name}" for name in _OPEN_COMMANDS)}
 _MONITOR_PAGES: Final = {"/", "/metrics", "/status", "/commands/mntr", "/commands/monitor"}
-# These only read, and work without a leader. Any other call could wait until there is one again, and then make its change.
-_LEADERLESS_CALLS: Final = {"security/status", "users/list", "grants/list", "backup/node", "backup/state", "backup/data"}
+# These change nothing and return no stored data. Any other call could serve an administrator who was removed meanwhile.
+_LEADERLESS_CALLS: Final = {"security/status", "backup/node"}
 
 
 def page_right(path: str) -> Right:

@@ -68,7 +68,6 @@ async def add_user(call: Call, arguments: NameAndRoles) -> dict[str, str]:
 
 async def list_users(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
     """Return all users with their roles, and the creation times of their secrets in milliseconds since 1970."""
-    await call.node.access.catch_up()
     users = sorted(call.node.access.users.users, key=lambda user: user.name)
     return [
         {"name": user.name, "roles": user.roles, "secrets_created_ms": [each.created_ms for each in user.credentials]}
@@ -109,7 +108,6 @@ async def change_grants(call: Call, arguments: GrantChange) -> dict[str, int]:
 
 async def list_grants(call: Call, arguments: Arguments) -> list[Grant]:
     """Return all grants."""
-    await call.node.access.catch_up()
     return sorted(call.node.access.users.grants)
 
 
