@@ -143,6 +143,16 @@ def test_rotating_a_secret_updates_a_linked_profile_and_spares_that_of_another_c
     assert load_profile(tmp_path / "foreign") == foreign and status_of(direct[1], "users/list") == 200
 
 
+def test_security_is_not_enforced_while_a_node_cannot_write_its_secrets_directory(secured):
+    obstacle = secured.data / "secrets" / "node1" / ".write-test"
+    obstacle.mkdir()  # unlike permissions, this also stops root
+    with pytest.raises(AdminError, match="node 1 cannot write"):
+        secure.enforce(Path(secured.admin_path), yes=True)
+    obstacle.rmdir()
+    secure.enforce(Path(secured.admin_path), yes=True)
+    assert not obstacle.exists()
+
+
 def test_a_profile_with_an_outdated_ca_is_updated_from_a_file(secured, tmp_path):
     current = secured.add_user("outdated")
     path = tmp_path / "profile"

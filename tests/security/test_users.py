@@ -131,6 +131,18 @@ def test_enforcement_outlives_the_data():
     assert not AccessControl(UsersStateMachine(), site.secrets).anonymous.allows(READ, TOPIC, "t")
 
 
+def test_a_node_that_cannot_record_the_enforcement_enforces_and_keeps_running():
+    class ReadOnlySecrets(SimulatedSecrets):
+        def set_enforced(self):
+            raise ConfigError("cannot write enforced: Read-only file system")
+
+    site = Site()
+    site.access = AccessControl(site.driver.machine, ReadOnlySecrets())
+    site.connect("")
+    site.run(Enforce())
+    assert site.access.is_enforced and site.closed == [""]
+
+
 def test_a_later_user_of_the_same_name_inherits_nothing():
     site = Site()
     site.run(AddUser("a", (), credential(b"1")), ChangeGrants((Grant("user:a", TOPIC, "t", READ),)))

@@ -38,6 +38,7 @@ class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
     id: int
     wants_clients: bool = False
     authorities: tuple[Authority, ...] = ()
+    tests_write: bool = False
 
 
 class UnsecuredClient(msgspec.Struct, frozen=True):
@@ -56,6 +57,7 @@ class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
     """The message in which one process of a node reports whether it uses TLS, and which CAs it trusts.
 
     `mode` is "off", "mixed" (TLS is optional) or "enforced". `authorities` has the CAs' fingerprints, the signing CA's first.
+    `write_error` says why the node cannot write to its secrets directory, if the inquiry asked for that test.
     """
 
     id: int
@@ -63,6 +65,7 @@ class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
     mode: str
     authorities: tuple[str, ...] = ()
     clients: tuple[UnsecuredClient, ...] = ()
+    write_error: str = ""
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
@@ -89,13 +92,14 @@ class SecurityReports(BaseLogListener):
         *,
         wants_clients: bool = False,
         authorities: tuple[Authority, ...] = (),
+        tests_write: bool = False,
     ) -> dict[ProcessId, ProcessReport]:
         """Ask `processes` for their security status, and return the reports once all have answered, or after `timeout_s`.
 
         With `wants_clients`, the reports list plain and anonymous clients. If `authorities` is not empty, each node first makes
-        them its trusted CAs.
+        them its trusted CAs. With `tests_write`, each node tests whether it can write to its secrets directory.
         """
-        inquiry = Inquiry(self._entropy.below(1 << 62), wants_clients, authorities)
+        inquiry = Inquiry(self._entropy.below(1 << 62), wants_clients, authorities, tests_write)
         reports: dict[ProcessId, ProcessReport] = {}
         is_complete = asyncio.Event()
 
@@ -143,7 +147,16 @@ class SecurityReports(BaseLogListener):
         mode = "enforced" if access.is_enforced else "mixed" if access.is_enabled else "off"
         fingerprints = tuple(authority.fingerprint for authority in tls.contexts.trusted()) if tls is not None else ()
         clients = self._clients() if inquiry.wants_clients else ()
-        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients)
+        write_error = self._write_error() if inquiry.tests_write else ""
+        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients, write_error)
+
+    def _write_error(self) -> str:
+        try:
+            if self._security.tls is not None and self._process == CONTROL:
+                self._security.tls.secrets.check_writable()
+        except ConfigError as error:
+            return str(error)
+        return ""
 
     def _clients(self) -> tuple[UnsecuredClient, ...]:
         counts = Counter[tuple[str, str, str]]()

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from loggos.base.errors import ClientError, NotReadyError
+from loggos.base.errors import ClientError, ConfigError, NotReadyError
 from loggos.security.credentials import hash_secret
 from loggos.security.grants import ADMIN_ROLE, ANONYMOUS, NO_RIGHTS, Operation, Principal, ResourceType
 from loggos.security.password_checks import PasswordChecks
@@ -110,7 +110,8 @@ class AccessControl:
         self._failures: dict[str, int] = {}  # by client address, the oldest first
         self._password_checks = PasswordChecks()
         if secrets is not None and (is_enforced or secrets.is_enforced()):
-            self._enforce(secrets)
+            secrets.set_enforced()
+            self.is_enforced = True
 
     @property
     def anonymous(self) -> Principal:
@@ -273,7 +274,10 @@ class AccessControl:
         return _NODE if name == NODE_USER else self.users.principal(name, credential, host)
 
     def _enforce(self, secrets: NodeSecrets) -> None:
-        secrets.set_enforced()
+        try:
+            secrets.set_enforced()
+        except ConfigError as error:  # all nodes apply the command at once, so stopping here could stop the cluster
+            logger.error("security is enforced, but that would not outlast a loss of the data directory", {"why": str(error)})
         self.is_enforced = True
         for callback in self.on_enforced:
             callback()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +25,9 @@ from loggos.security.private_files import write_private
 AUTHORITIES: Final = "authorities.json"
 CA_BUNDLE: Final = "ca.pem"
 ENFORCED: Final = "enforced"
+_WRITE_TEST: Final = ".write-test"
 _HINT: Final = "copy the secrets directory from another node of the cluster"
+_WRITE_HINT: Final = "check the directory's owner, and that it is not mounted read-only"
 
 
 class SecretsDirectory:
@@ -94,9 +97,15 @@ class SecretsDirectory:
         if not self.is_enforced():
             self.write(ENFORCED, b"This node requires TLS and a user on every connection.\n")
 
+    def check_writable(self) -> None:
+        """Write and delete a test file, and raise ConfigError if that fails."""
+        self.write(_WRITE_TEST, b"\n")
+        with suppress(OSError):
+            (self.path / _WRITE_TEST).unlink()
+
     def write(self, name: str, data: bytes) -> None:
         """Replace a file of the directory atomically, readable only by its owner."""
         try:
             write_private(self.path / name, data)
         except OSError as error:
-            raise ConfigError(f"cannot write {self.path / name}: {error.strerror}: check the directory's owner") from None
+            raise ConfigError(f"cannot write {self.path / name}: {error.strerror}: {_WRITE_HINT}") from None

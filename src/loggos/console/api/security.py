@@ -63,10 +63,12 @@ async def show_status(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
 async def enforce(call: Call, arguments: Arguments) -> None:
     """Make all nodes require TLS and a user, permanently. It is refused if that would shut out a node, or all administrators."""
     _tls(call)
-    reports = await _reports(call)
+    reports = await _reports(call, tests_write=True)
     for (node, _), report in sorted(reports.items()):
         if report.mode == "off":
             raise ApiError(f'node {node} is not secured yet: restart it with security.mode = "mixed"', 409)
+        if report.write_error:
+            raise ApiError(f"node {node} {report.write_error}", 409)
     _require_all(call, reports)
     if not any(ADMIN_ROLE in user.roles for user in call.node.access.users.users):
         raise ApiError(f"no user has the role {ADMIN_ROLE}: run `loggos user add admin --role {ADMIN_ROLE}` first", 409)
