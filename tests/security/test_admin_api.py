@@ -153,6 +153,11 @@ def test_security_is_not_enforced_while_a_node_cannot_write_its_secrets_director
     assert not obstacle.exists()
 
 
+def test_a_rotation_that_cannot_finish_is_refused_before_the_question(secured):
+    with pytest.raises(AdminError, match="no rotation is in progress"):
+        secure.rotate_ca(finish=True, profile=Path(secured.admin_path))
+
+
 def test_a_profile_with_an_outdated_ca_is_updated_from_a_file(secured, tmp_path):
     current = secured.add_user("outdated")
     path = tmp_path / "profile"

@@ -108,6 +108,7 @@ def test_the_ca_is_rotated_on_three_nodes(tmp_path):
         loggos("secure", "rotate-ca", *admin)
         both = load_profile(cluster.admin_path)
         assert cluster.api.call("security/start-rotation")["ca"] == both.ca, "repeating the step changes nothing"
+        cluster.api.call("security/finish-rotation", dry_run=True)
         assert [len(node["authorities"]) for node in status_of(cluster.admin)] == [2, 2, 2]
         assert webhdfs(cluster, both, with_token) == {"Path": "/user/admin"}
         loggos("secure", "rotate-ca", "--finish", "--yes", *admin)

@@ -87,6 +87,7 @@ def enforce(
     api = secured_admin_client(profile, console, secrets)
     if not yes:
         _show_status(api.call("security/status"))
+        api.call("security/enforce", dry_run=True)
         _confirm("\nThis shuts out all clients without TLS or a user, permanently.")
     api.call("security/enforce")
     print('Security is enforced. In each configuration, set security.mode = "enforced" and remove `insecure`.')
@@ -109,6 +110,7 @@ def rotate_ca(
     """
     api = secured_admin_client(profile, console, secrets)
     if finish and not yes:
+        api.call("security/finish-rotation", timeout_s=ROTATION_TIMEOUT_S, dry_run=True)
         _confirm("Clients that do not trust the next CA will be unable to connect.")
     settings = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
     if profile is not None and secrets is None and api.profile is not None:

@@ -24,6 +24,12 @@ from loggos.security.state_machine import Enforce, UsersStateMachine
 REPORT_TIMEOUT_S: Final = 8.0
 
 
+class Step(Arguments, frozen=True):
+    """The arguments of an admin API call that cannot be undone. With `dry_run`, it only checks that it would not be refused."""
+
+    dry_run: bool = False
+
+
 def _tls(call: Call) -> NodeTls:
     tls = call.node.security.tls
     if tls is None:
@@ -60,7 +66,7 @@ async def show_status(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
     return nodes
 
 
-async def enforce(call: Call, arguments: Arguments) -> None:
+async def enforce(call: Call, arguments: Step) -> None:
     """Make all nodes require TLS and a user, permanently. It is refused if that would shut out a node, or all administrators."""
     _tls(call)
     reports = await _reports(call, tests_write=True)
@@ -72,7 +78,8 @@ async def enforce(call: Call, arguments: Arguments) -> None:
     _require_all(call, reports)
     if not any(ADMIN_ROLE in user.roles for user in call.node.access.users.users):
         raise ApiError(f"no user has the role {ADMIN_ROLE}: run `loggos user add admin --role {ADMIN_ROLE}` first", 409)
-    await change_and_audit(call, Enforce(), "enforce security")
+    if not arguments.dry_run:
+        await change_and_audit(call, Enforce(), "enforce security")
 
 
 async def client_settings(call: Call, arguments: Arguments) -> dict[str, Any]:
@@ -101,7 +108,7 @@ async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
     return {"ca": _tls(call).contexts.client_bundle()}
 
 
-async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
+async def finish_rotation(call: Call, arguments: Step) -> dict[str, str]:
     """Make all nodes sign with the latest CA, and then trust no other. Return the certificates that clients must trust."""
     authorities = await _authorities_to_rotate(call)
     latest = max(authorities, key=lambda authority: authority.generation)
@@ -114,9 +121,10 @@ async def finish_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
         raise ApiError("not all nodes trust the next CA: run `loggos secure rotate-ca` again", 409)
     if not older and any(report.authorities[0] != latest.fingerprint for report in reports.values()):
         raise ApiError("the nodes disagree on the signing CA: compare their secrets directories", 409)
-    await _distribute(call, (latest, *older))
-    await _distribute(call, (latest,))
-    call.audit("finish CA rotation", fingerprint=latest.fingerprint)
+    if not arguments.dry_run:
+        await _distribute(call, (latest, *older))
+        await _distribute(call, (latest,))
+        call.audit("finish CA rotation", fingerprint=latest.fingerprint)
     return {"ca": _tls(call).contexts.client_bundle()}
 
 
@@ -145,8 +153,8 @@ async def _distribute(call: Call, authorities: tuple[Authority, ...]) -> None:
 
 ROUTES: Final = {
     "security/status": Route(Right.ADMIN, Arguments, show_status),
-    "security/enforce": Route(Right.ADMIN, Arguments, enforce),
+    "security/enforce": Route(Right.ADMIN, Step, enforce),
     "security/client-settings": Route(Right.USER, Arguments, client_settings),
     "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
-    "security/finish-rotation": Route(Right.ADMIN, Arguments, finish_rotation),
+    "security/finish-rotation": Route(Right.ADMIN, Step, finish_rotation),
 }
