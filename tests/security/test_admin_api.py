@@ -21,6 +21,7 @@ from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
 from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
 from loggos.security.profile import load_profile
+from loggos.security.state_machine import CREDENTIALS_PER_USER_MAX
 from tests.app.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 
@@ -141,6 +142,17 @@ def test_rotating_a_secret_updates_a_linked_profile_and_spares_that_of_another_c
     with pytest.raises(ConfigError, match="may be of another cluster"):
         users.rotate("linked", output=tmp_path / "foreign", profile=Path(secured.admin_path))
     assert load_profile(tmp_path / "foreign") == foreign and status_of(direct[1], "users/list") == 200
+
+
+def test_an_administrator_with_the_most_secrets_rotates_its_own(secured, tmp_path):
+    first = secured.add_user("crowded", roles=("admin",))
+    first.save(tmp_path / "profile")
+    for _ in range(CREDENTIALS_PER_USER_MAX - 1):
+        secured.api.call("users/rotate", name="crowded", keep_old=True)
+    users.rotate("crowded", profile=tmp_path / "profile")
+    rotated = load_profile(tmp_path / "profile")
+    listed = {user["name"]: user for user in AdminClient(rotated.consoles, rotated).call("users/list")}
+    assert rotated.secret != first.secret and len(listed["crowded"]["secrets_created_ms"]) == 1
 
 
 def test_security_is_not_enforced_while_a_node_cannot_write_its_secrets_directory(secured):

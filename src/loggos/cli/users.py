@@ -113,7 +113,7 @@ def rotate(
     path = _profile_path(name, output or (profile if is_own else None))
     blank = _blank_profile(api, name, path)
     # The caller's own secret stays valid until the next one is saved, so that a lost response or a full disk locks nobody out.
-    secret = api.call("users/rotate", name=name, keep_old=keep_old or is_own)["secret"]
+    secret = api.call("users/rotate", name=name, keep_old=keep_old, keep_own=is_own)["secret"]
     _save(blank, secret, path)
     if is_own and not keep_old:
         api.call("users/retire", name=name)

@@ -61,11 +61,15 @@ class RemoveUser(Command, frozen=True, tag=2):
 
 
 class RotateSecret(Command, frozen=True, tag=3):
-    """Log command that gives a user another secret. The user's earlier secrets stay valid only with `keep_old`."""
+    """Log command that gives a user another secret.
+
+    With `keep_old`, all of the user's earlier secrets stay valid. Otherwise only the one with the id `keep_id` does, if any.
+    """
 
     name: str
     credential: Credential
     keep_old: bool
+    keep_id: int | None = None
 
 
 class RetireSecrets(Command, frozen=True, tag=4):
@@ -179,7 +183,7 @@ class UsersStateMachine(TableStateMachine):
 
     def _rotate_secret(self, command: RotateSecret, index: Index, stamps: Stamps) -> int:
         user = self._require(command.name)
-        kept = user.credentials if command.keep_old else ()
+        kept = [each for each in user.credentials if command.keep_old or each.id == command.keep_id]
         self._put_credentials(user, (*kept, _dated(command.credential, index, stamps)))
         return 0
 

@@ -28,11 +28,13 @@ class NameAndRoles(Arguments, frozen=True):
 class Rotation(Arguments, frozen=True):
     """The arguments of the admin API call that gives a user another secret.
 
-    With `keep_old`, the user's earlier secrets stay valid until the call `users/retire`.
+    With `keep_old`, the user's earlier secrets stay valid until the call `users/retire`. With `keep_own`, only the secret with
+    which the caller has signed in does.
     """
 
     name: str
     keep_old: bool = False
+    keep_own: bool = False
 
 
 class GrantChange(Arguments, frozen=True):
@@ -83,7 +85,8 @@ async def remove_user(call: Call, arguments: Name) -> None:
 async def rotate_secret(call: Call, arguments: Rotation) -> dict[str, str]:
     """Give a user another secret, and return it."""
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
-    command = RotateSecret(arguments.name, make_credential(arguments.name, secret), arguments.keep_old)
+    keep_id = call.principal.credential if arguments.keep_own and call.principal.name == arguments.name else None
+    command = RotateSecret(arguments.name, make_credential(arguments.name, secret), arguments.keep_old, keep_id)
     await change_and_audit(call, command, "rotate secret", name=arguments.name, keep_old=arguments.keep_old)
     return {"secret": secret}
 
