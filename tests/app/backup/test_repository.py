@@ -31,6 +31,8 @@ from loggos.app.recovery import offline_registry
 from loggos.app.saved_members_store import record_store
 from loggos.base.errors import ConfigError
 from loggos.base.ids import Slot, Stamps
+from loggos.cli.backup import verify
+from loggos.cli.exit_codes import CommandError
 from loggos.files.state_machine import FILES
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
@@ -168,6 +170,28 @@ def test_verify_does_not_report_a_backup_that_is_pruned_meanwhile(repository):
     add_backup(repository, NAMES[1], b"recent")
     assert Verifier(repository, lambda *progress: prune(repository, 1)).check(NAMES[:2]) == {NAMES[1]: []}
     assert "does not exist" in Verifier(repository).check(NAMES[:1])[NAMES[0]][0]
+
+
+class PrunedStore(MemoryFileSystem):
+    """Just before an object is read, another backup completes and a prune deletes the earlier ones."""
+
+    @classmethod
+    def _strip_protocol(cls, path):
+        return super()._strip_protocol(path.removeprefix("pruned://"))
+
+    def cat_file(self, path, **options):
+        root, is_object, _ = path.partition("/objects/")
+        if is_object:
+            add_backup(Repository(f"memory://{root}"), NAMES[1], b"recent")
+            prune(Repository(f"memory://{root}"), 1)
+        return super().cat_file(path, **options)
+
+
+def test_the_verify_command_fails_if_a_prune_has_deleted_every_backup_that_it_was_verifying(tmp_path):
+    add_backup(Repository(f"memory://{tmp_path}"), NAMES[0], b"old")
+    fsspec.register_implementation("pruned", PrunedStore, clobber=True)
+    with pytest.raises(CommandError, match="a prune has deleted every backup"):
+        verify(f"pruned://{tmp_path}")
 
 
 @pytest.mark.parametrize("folder", ["objects/moved", "objects/copy/objects"])
