@@ -138,6 +138,38 @@ def test_a_lock_that_is_refreshed_lasts_and_keeps_two_files(repository):
     assert not repository.entries("locks")
 
 
+class ObservedRepository(Repository):
+    """Calls `on_changed(path)` after each write and each deletion."""
+
+    def __init__(self, url, on_changed):
+        super().__init__(url)
+        self._on_changed = on_changed
+
+    def write(self, path, data):
+        super().write(path, data)
+        self._on_changed(path)
+
+    def remove(self, path):
+        super().remove(path)
+        self._on_changed(path)
+
+
+def test_a_prune_stops_deleting_when_a_backup_whose_clock_is_ahead_has_deleted_its_lock(tmp_path):
+    url = f"memory://{tmp_path}"
+    ahead = Repository(url, lambda: time.time() + 2 * LOCK_STALE_S)
+    add_backup(ahead, NAMES[0], b"reused")
+    add_backup(ahead, NAMES[1], b"recent")
+
+    def back_up(path):
+        if path == f"backups/{NAMES[0]}.json":
+            with RepositoryLock(ahead, "backup"):
+                add_backup(ahead, NAMES[2], b"reused")
+
+    with pytest.raises(BackupError, match="lock of this prune was deleted"):
+        prune(ObservedRepository(url, back_up), 1)
+    assert Verifier(ahead).check(ahead.names()) == {NAMES[1]: [], NAMES[2]: []}
+
+
 class FullStore(MemoryFileSystem):
     """Has no space for a single byte."""
 

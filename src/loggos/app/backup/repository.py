@@ -6,8 +6,8 @@
 
 A backup relies on objects that no manifest lists yet, so backups and prunes exclude each other. Each writes its own lock before
 it looks for those of the other kind. That needs no atomic operation, only a store whose listings show completed writes. An
-abandoned lock is deleted, never just ignored. So a holder whose files still exist has been alone. Only a clock that is so far
-ahead that it takes a running prune's lock for abandoned breaks this: that prune deletes on until it next renews the lock.
+abandoned lock is deleted, never just ignored. So a holder whose files still exist has been alone. A clock that is far ahead takes
+a live lock for abandoned, so a prune checks its lock before each deletion. Only a deletion that is under way can still do harm.
 """
 
 from __future__ import annotations

@@ -84,6 +84,7 @@ def prune(repository: Repository, keep: int, *, is_dry_run: bool = False) -> Pru
         manifests = [f"backups/{name}.json" for name in pruned.removed]
         for path in (*manifests, *unused, *repository.unfinished_objects()):
             lock.refresh()
+            lock.check()  # a backup whose clock is ahead may have deleted the lock, and may rely on this object
             repository.remove(path)
     return pruned
 
