@@ -25,7 +25,7 @@ from loggos.app.backup.repository import (
 )
 from loggos.app.backup.restore import Restore
 from loggos.app.backup.session import SourceError
-from loggos.app.backup.take_backup import check_batches
+from loggos.app.backup.take_backup import _publish, check_batches
 from loggos.app.backup.verify_and_prune import Verifier, prune
 from loggos.app.recovery import offline_registry
 from loggos.app.saved_members_store import record_store
@@ -168,6 +168,16 @@ def test_a_prune_stops_deleting_when_a_backup_whose_clock_is_ahead_has_deleted_i
     with pytest.raises(BackupError, match="lock of this prune was deleted"):
         prune(ObservedRepository(url, back_up), 1)
     assert Verifier(ahead).check(ahead.names()) == {NAMES[1]: [], NAMES[2]: []}
+
+
+def test_a_backup_that_a_prune_has_kept_is_not_deleted_for_its_lost_lock(tmp_path):
+    url = f"memory://{tmp_path}"
+    ahead = Repository(url, lambda: time.time() + 2 * LOCK_STALE_S)
+    manifest = replace(add_backup(ahead, NAMES[0], b"data"), name=NAMES[1])
+    repository = ObservedRepository(url, lambda path: path.startswith("backups/") and ahead.names() and prune(ahead, 1))
+    with RepositoryLock(repository, "backup") as lock, pytest.raises(BackupError, match="lock of this backup was deleted"):
+        _publish(manifest, repository, lock)
+    assert Verifier(ahead).check(ahead.names()) == {NAMES[1]: []}
 
 
 class FullStore(MemoryFileSystem):

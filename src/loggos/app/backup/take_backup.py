@@ -46,7 +46,8 @@ def take_backup(
     """Back up the cluster of `session` into the repository.
 
     With `is_full`, everything is read from the cluster, and stored objects are checked and repaired instead of being trusted.
-    Raises BackupError, or the errors of `AdminClient.call`; the repository then has no additional backup.
+    Raises BackupError, or the errors of `AdminClient.call`. The repository then has no additional backup, unless the error
+    names one.
     """
     session.connect()
     with RepositoryLock(repository, "backup") as lock:
@@ -66,16 +67,16 @@ def take_backup(
 def _publish(manifest: Manifest, repository: Repository, lock: RepositoryLock) -> None:
     """Complete a backup by writing its manifest to the repository.
 
-    If `lock` was deleted meanwhile, a concurrent prune may have deleted the backup's data. The manifest is then removed again,
-    and BackupError is raised.
+    Raises BackupError if `lock` was deleted meanwhile, because a concurrent prune may have deleted the backup's data. A manifest
+    that was written stays, because that prune may instead have kept this backup and deleted all others.
     """
     lock.check()
     repository.write_manifest(manifest)
     try:
         lock.check()
-    except BackupError:
-        repository.remove(f"backups/{manifest.name}.json")
-        raise
+    except BackupError as error:
+        advice = f"Backup {manifest.name} was written, but may lack data: check it with `loggos backup verify`"
+        raise BackupError(f"{error}. {advice}") from None
 
 
 class _BackupWriter:
