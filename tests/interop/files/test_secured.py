@@ -78,7 +78,7 @@ def test_our_file_system_signs_in_also_after_pickling(user):
     assert pickle.loads(pickled).cat_file(f"{user.top}/d/f") == DATA
     assert pickle.loads(pickle.dumps(LoggosFileSystem(profile=user.profile))).cat_file(f"{user.top}/parts") == DATA
     assert LoggosFileSystem(webhdfs=user.address, profile=user.file).info(user.top)["owner"] == user.profile.user
-    with pytest.raises(PermissionError, match="needs the right CREATE on /other"):
+    with pytest.raises(PermissionError, match="needs the right CREATE on /other:"):
         user.fs.pipe_file("/other/f", b"x")
     user.file.unlink()
     with pytest.raises(ConfigError, match=f"no profile of the user {user.profile.user}"):
@@ -107,8 +107,9 @@ def test_the_file_commands_take_a_profile(user, tmp_path, capsys):
     option = ["--profile", str(user.file)]
     assert main(["mirror", str(tmp_path / "local"), f"loggos://{user.top}", *option]) == 0
     assert main([*option, "-cp", f"{user.top}/f", f"{user.top}/g"], "hadoop fs") == 0
-    assert main(["mkdir", "/other", *option]) == 1
-    assert "needs the right DESCRIBE on /other" in capsys.readouterr().err
+    for denied in (["mkdir", "/other"], ["put", str(tmp_path / "local/f"), "/other"]):
+        assert main([*denied, *option]) == 1
+        assert "needs the right to read or write /other (`--op read` or `--op write`)" in capsys.readouterr().err
     variables = {**environment(), "LOGGOS_PROFILE": str(user.file)}
     done = subprocess.run([*LOGGOS, "hadoop", "fs", "-cat", f"{user.top}/g"], env=variables, capture_output=True, check=False)
     assert (done.returncode, done.stdout) == (0, b"hello"), done.stderr

@@ -158,6 +158,8 @@ class AtomicUpload:
         except BaseException as error:
             self.discard()
             if isinstance(error, OSError) and error.strerror and is_temporary(str(error.filename)):
+                if isinstance(error, PermissionError):  # A grant on the final path would not cover the temporary one.
+                    error.strerror = error.strerror.replace(f" on {error.filename}", f" on {posixpath.dirname(self._path)}")
                 error.strerror = error.strerror.replace(error.filename, self._path)
                 error.filename = self._path
             raise

@@ -64,6 +64,10 @@ class PathGrants:
         denies = [grant.is_deny for grant in self._covering(path) if grant.applies_to(operation)]
         return bool(denies) and not any(denies)
 
+    def denies(self, operation: Operation, path: str) -> bool:
+        """Return whether a deny grant forbids the operation on the path."""
+        return any(grant.is_deny and grant.applies_to(operation) for grant in self._covering(path))
+
     def allows_tree(self, operation: Operation, path: str) -> bool:
         """Return whether the operation is allowed on the path and on everything that could be below it."""
         return (

@@ -61,8 +61,16 @@ def administrator(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRigh
 
 
 def _see(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    if not grants.may_see(call.path):
+    """Yield a missing right unless the user has some grant on the path or below it, and DESCRIBE is not denied.
+
+    Clients ask for the status before they read or write, so a grant of DESCRIBE alone would only lead to the next denial.
+    """
+    if grants.may_see(call.path):
+        return
+    if grants.denies(DESCRIBE, call.path):
         yield MissingRight(f"the right DESCRIBE on {call.path}", call.path)
+    else:
+        yield MissingRight(f"the right to read or write {call.path} (`--op read` or `--op write`)", call.path)
 
 
 def _check_access(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
