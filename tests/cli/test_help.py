@@ -103,3 +103,11 @@ def test_a_script_installed_by_an_earlier_release_has_the_tools() -> None:
 @pytest.mark.parametrize("words", [["sim"], ["bench", "files"]])
 def test_the_tools_take_the_short_help_flag(words: list[str]) -> None:
     assert CliRunner().invoke(build_app(TOOLS, words), [*words, "-h"]).exit_code == 0
+
+
+@pytest.mark.parametrize("words", [["--profile", "F", "grants"], ["--profile=F", "grants"], ["user", "--profile", "F", "ls"]])
+def test_a_profile_before_the_command_gets_a_hint(words: list[str]) -> None:
+    app = build_app(TOOLS, words)
+    app.rich_markup_mode = None
+    result = CliRunner().invoke(app, words)
+    assert result.exit_code == 2 and "--profile goes after the command" in result.output

@@ -193,6 +193,13 @@ class CommandGroup(TyperGroup):
         """Return the group's own options, including --help."""
         return _with_plain_placeholders(super().get_params(ctx))
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the words before the command's name. An option that only commands take is a usage error with a hint."""
+        flag = args[0].partition("=")[0] if args else ""
+        if flag in ("--profile", "--cluster") and not ctx.resilient_parsing:
+            ctx.fail(f"{flag} goes after the command: move it to the end of the command line")
+        return super().parse_args(ctx, args)
+
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write the list of commands into plain-text help, with one section for each heading (Typer's `rich_help_panel`)."""
         panels: dict[str, list[tuple[str, str]]] = {}
