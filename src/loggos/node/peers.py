@@ -38,12 +38,11 @@ from loggos.base.limits import (
     PEER_HELLO_RETRY_MS,
     PEER_QUEUE_BYTES_MAX,
     PEER_RECONNECT_MS,
-    PEER_REFUSAL_LOG_MS,
-    PEER_REFUSALS_KNOWN_MAX,
     PEER_SUSPECT_MS,
     SNAPSHOT_TRANSFER_STALL_MS,
 )
 from loggos.node.feature_levels import format_levels
+from loggos.node.rejection_log import RejectionLogLimit
 from loggos.node.wire import (
     CLUSTER_ID,
     PROTOCOL,
@@ -411,7 +410,7 @@ class PeerMesh:
         self.gate: PeerGate | None = None  # without one, the peers are those in `addresses`
         self._server: Server | None = None
         self._posted: dict[NodeId, None] = {}
-        self._quiet_until_s: dict[str, float] = {}  # until when each rejection reason is not logged again
+        self._rejections = RejectionLogLimit()
 
     async def start(self, host: str, port: int) -> None:
         """Listen for peers and start dialling them. Raises OSError if the port is in use."""
@@ -534,10 +533,7 @@ class PeerMesh:
     def log_rejected_peer(self, hello: Hello | None, error: PeerError) -> None:
         """Log a rejected peer, at most once per PEER_REFUSAL_LOG_MS and reason, because such a peer keeps redialling."""
         reason = str(error)
-        now_s = self.env.clock.monotonic()
-        self._quiet_until_s = {message: until_s for message, until_s in self._quiet_until_s.items() if now_s < until_s}
-        if reason not in self._quiet_until_s and len(self._quiet_until_s) < PEER_REFUSALS_KNOWN_MAX:
-            self._quiet_until_s[reason] = now_s + PEER_REFUSAL_LOG_MS / 1000
+        if self._rejections.take(reason, self.env.clock.monotonic()):
             self._log("peer refused", peer=hello.node if hello else 0, why=reason)
 
     def lost(self, node: NodeId) -> None:

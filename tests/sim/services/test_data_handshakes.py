@@ -52,14 +52,16 @@ async def is_accepted(site, sender, cluster_id, joined):
 
 
 @pytest.mark.slow
-def test_nodes_of_another_cluster_and_former_members_are_rejected():
+def test_nodes_of_another_cluster_and_former_members_are_rejected(caplog):
     async def scenario(site):
         await site.init()
         await site.join()
         former = site.machines[2].record
         own = former.cluster_id
         assert await is_accepted(site, 2, own, former.joined) == [True, True]
-        assert await is_accepted(site, 2, own + 1, former.joined) == [False, False]
+        for _ in range(3):
+            assert await is_accepted(site, 2, own + 1, former.joined) == [False, False]
+        assert caplog.messages.count("block transfer connection closed") == 1
         assert await is_accepted(site, 2, 0, 0) == [False, False]
         site.machines[2].host.crash()
         await until(lambda: 2 not in site.topics.brokers, "the broker is fenced")

@@ -29,6 +29,7 @@ from loggos.files.store.transfer_protocol import (
     PeerHandler,
 )
 from loggos.node.config import parse_address
+from loggos.node.rejection_log import RejectionLogLimit
 
 
 class BlockPeers:
@@ -50,6 +51,7 @@ class BlockPeers:
         self._excluded_until_s: dict[int, float] = {}
         self._links: dict[int, PeerClient] = {}
         self._incoming: dict[PeerHandler, bool] = {}
+        self._rejections = RejectionLogLimit()
         self._in_flight: dict[int, tuple[int, float, Callable[[BlockResponse], None]]] = {}  # (node, start time, callback)
         self._count = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -140,7 +142,7 @@ class BlockPeers:
             oldest = min(self._incoming, key=self._incoming.__getitem__)
             del self._incoming[oldest]
             oldest.abort()
-        return PeerHandler(self._context.env, self._check_hello, self._handle, self._incoming)
+        return PeerHandler(self._context.env, self._check_hello, self._handle, self._incoming, self._rejections)
 
     def _check_hello(self, hello: BlockHello) -> None:
         if (hello.cluster, hello.to) != (self._context.config.cluster, self.own_id):

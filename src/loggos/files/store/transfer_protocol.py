@@ -30,6 +30,7 @@ from loggos.base.interfaces import Buffer, Environment
 from loggos.base.limits import PEER_FRAME_BYTES_MAX
 from loggos.files.limits import PEER_CALLS_MAX, REPLICA_CONNECT_MS
 from loggos.node.bulk_frames import BulkFrameReader
+from loggos.node.rejection_log import RejectionLogLimit
 from loggos.node.wire import frame
 
 logger = logging.getLogger(__name__)
@@ -211,7 +212,8 @@ class PeerHandler(_Endpoint):
     """An incoming block transfer connection from another node.
 
     For backpressure, it stops reading while many requests are in progress or the peer is not reading responses. `connections`
-    maps each open connection to whether it has completed its handshake. `check_hello` raises PeerError to reject a peer.
+    maps each open connection to whether it has completed its handshake. `check_hello` raises PeerError to reject a peer,
+    and `rejections` limits how often that is logged.
     """
 
     def __init__(
@@ -220,12 +222,14 @@ class PeerHandler(_Endpoint):
         check_hello: Callable[[BlockHello], None],
         answer: Callable[[BlockRequest], Awaitable[BlockResponse]],
         connections: dict[PeerHandler, bool],
+        rejections: RejectionLogLimit,
     ) -> None:
         super().__init__(env, self._received)
         self._env = env
         self._check_hello = check_hello
         self._answer = answer
         self._connections = connections
+        self._rejections = rejections
         self._load = 0
         connections[self] = False
 
@@ -238,7 +242,8 @@ class PeerHandler(_Endpoint):
             try:
                 self._check_hello(decode_hello(body if kind is FrameType.HELLO else b""))
             except PeerError as error:
-                logger.warning("block transfer connection closed", {"why": str(error)})
+                if self._rejections.take(str(error), self._env.clock.monotonic()):
+                    logger.warning("block transfer connection closed", {"why": str(error)})
                 raise
             self._connections[self] = True
             return

@@ -1,0 +1,20 @@
+"""Limits how often a node logs that it has rejected a peer, because such a peer keeps redialling."""
+
+from __future__ import annotations
+
+from loggos.base.limits import PEER_REFUSAL_LOG_MS, PEER_REFUSALS_KNOWN_MAX
+
+
+class RejectionLogLimit:
+    """Allows one log line per PEER_REFUSAL_LOG_MS for each reason, and for at most PEER_REFUSALS_KNOWN_MAX reasons."""
+
+    def __init__(self) -> None:
+        self._quiet_until_s: dict[str, float] = {}  # by reason
+
+    def take(self, reason: str, now_s: float) -> bool:
+        """Return whether a rejection for this reason may be logged, and if so count it as logged."""
+        self._quiet_until_s = {message: until_s for message, until_s in self._quiet_until_s.items() if now_s < until_s}
+        if reason in self._quiet_until_s or len(self._quiet_until_s) >= PEER_REFUSALS_KNOWN_MAX:
+            return False
+        self._quiet_until_s[reason] = now_s + PEER_REFUSAL_LOG_MS / 1000
+        return True
