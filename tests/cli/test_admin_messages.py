@@ -6,15 +6,16 @@ import pytest
 import typer
 
 from loggos.base.errors import ConfigError
-from loggos.cli.admin_options import admin_client
+from loggos.cli.admin_options import admin_client, secured_admin_client
 from loggos.cli.backup import _local_configs
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, names_cluster
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, GivenCluster, names_cluster
 from loggos.cli.init_cluster import StartOptions, prepare_founder
 from loggos.cli.join import fetch_authority, join, parse_console
 from loggos.cli.node_files import NodeFiles
 from loggos.cli.node_settings import MachineOptions
 from loggos.client.admin_api import AdminClient
 from loggos.client.errors import ConnectError
+from loggos.node.config import read
 from loggos.security.state_machine import NODE_USER
 from loggos.storage import identity
 from tests.reserved_ports import reserved_base
@@ -26,6 +27,18 @@ def test_a_command_that_names_no_cluster_signs_in_with_the_node_of_this_machine(
     api = admin_client(None, find_node=lambda: files.directory)
     assert (api.consoles, api.profile.user) == ((config.console_address,), NODE_USER)
     assert admin_client(None, "elsewhere:8080", find_node=lambda: files.directory).profile is None
+
+
+def test_an_unsecured_node_of_this_machine_is_used_only_if_no_cluster_is_named(tmp_path):
+    files = NodeFiles.locate(tmp_path / "data")
+    prepare_founder(files, MachineOptions("127.0.0.1", reserved_base(1)))
+    files.write_config({key: value for key, value in read(files.config).items() if key != "security"})
+    finders = {"find_node": lambda: files.directory, "find_consoles": lambda cluster: [f"console of {cluster}"]}
+    own = admin_client(None, cluster=DEFAULT_CLUSTER, **finders)
+    assert own.profile is None and own.consoles[0].startswith("127.0.0.1:")
+    assert admin_client(None, cluster=GivenCluster(DEFAULT_CLUSTER), **finders).consoles == (f"console of {DEFAULT_CLUSTER}",)
+    with pytest.raises(ConfigError, match="node is not secured, so it has no users"):
+        secured_admin_client(None, find_node=lambda: files.directory)
 
 
 def test_the_default_address_names_a_cluster_if_the_user_gives_it():

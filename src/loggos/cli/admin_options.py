@@ -55,17 +55,32 @@ def node_client(directory: Path, console: str = "") -> AdminClient:
     return admin_client(None, console or as_seen_locally(config).console_address, secrets)
 
 
+def _discover_consoles(cluster: str) -> list[str]:
+    from loggos.base.addresses import join_address, split_address
+    from loggos.cli.probe import require_cluster
+    from loggos.cli.status import node_configuration, parse_cluster
+
+    addresses = parse_cluster(cluster)
+    require_cluster(",".join(addresses))
+    ports = {address: node_configuration(address, _DISCOVERY_TIMEOUT_S).get("consolePort") for address in addresses}
+    consoles = [join_address(split_address(address)[0], int(port)) for address, port in ports.items() if port]
+    if not consoles:
+        raise Situation.NO_LEADER.error(address=cluster)
+    return consoles
+
+
 def admin_client(
     profile: Path | None,
     console: str = "",
     secrets: Path | None = None,
     cluster: str = "",
     find_node: Callable[[], Path | None] = own_node_directory,
+    find_consoles: Callable[[str], list[str]] = _discover_consoles,
 ) -> AdminClient:
     """Return a client of the admin API. `secrets` takes precedence over `profile`.
 
     If nothing names a cluster, the client uses this machine's node, whose configuration directory `find_node` returns. Otherwise
-    a cluster without credentials must be unsecured, and its console is found through the ZooKeeper addresses in `cluster`.
+    a cluster without credentials must be unsecured, and `find_consoles` asks the ZooKeeper addresses `cluster` for its consoles.
     """
     from loggos.client.admin_api import AdminClient, node_profile
     from loggos.security.profile import load_profile
@@ -81,32 +96,23 @@ def admin_client(
     if profile is not None:
         loaded = load_profile(profile)
         if not consoles and isinstance(cluster, GivenCluster) and set(cluster.split(",")).isdisjoint(loaded.cluster):
-            consoles = _discover_consoles(cluster)  # The command must not act on the profile's cluster in place of this one.
+            consoles = find_consoles(cluster)  # The command must not act on the profile's cluster in place of this one.
         return AdminClient(consoles or loaded.consoles, loaded)
-    return AdminClient(consoles or _discover_consoles(cluster))
+    return AdminClient(consoles or find_consoles(cluster))
 
 
-def secured_admin_client(profile: Path | None, console: str = "", secrets: Path | None = None) -> AdminClient:
+def secured_admin_client(
+    profile: Path | None,
+    console: str = "",
+    secrets: Path | None = None,
+    find_node: Callable[[], Path | None] = own_node_directory,
+) -> AdminClient:
     """Return a client of the admin API for a command that exists only on a secured cluster."""
-    if profile is None and secrets is None and (console or own_node_directory() is None):
+    if profile is None and secrets is None and (console or find_node() is None):
         raise ConfigError(
             "this command needs an administrator: name a profile with --profile or LOGGOS_PROFILE, or use --secrets"
         )
-    api = admin_client(profile, console, secrets)
+    api = admin_client(profile, console, secrets, find_node=find_node)
     if api.profile is None:
         raise ConfigError("this machine's node is not secured, so it has no users: see `loggos secure --help`, or use --profile")
     return api
-
-
-def _discover_consoles(cluster: str) -> list[str]:
-    from loggos.base.addresses import join_address, split_address
-    from loggos.cli.probe import require_cluster
-    from loggos.cli.status import node_configuration, parse_cluster
-
-    addresses = parse_cluster(cluster)
-    require_cluster(",".join(addresses))
-    ports = {address: node_configuration(address, _DISCOVERY_TIMEOUT_S).get("consolePort") for address in addresses}
-    consoles = [join_address(split_address(address)[0], int(port)) for address, port in ports.items() if port]
-    if not consoles:
-        raise Situation.NO_LEADER.error(address=cluster)
-    return consoles
