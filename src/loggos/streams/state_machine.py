@@ -25,7 +25,7 @@ from loggos.streams.groups.commands import Groups
 from loggos.streams.quotas.commands import Quotas
 from loggos.streams.topics.changes import TopicChanges
 from loggos.streams.topics.commands import DropTopic, Topics
-from loggos.streams.topics.node_removal import abandon_last_copies, drop_node
+from loggos.streams.topics.node_removal import abandon_last_copies, drop_node, restart_abandoned
 from loggos.streams.transactions.commands import Transactions
 
 STREAMS = 3  # the id of the state machine
@@ -78,4 +78,9 @@ class StreamsMachine(TableStateMachine):
         if isinstance(event, NodeDataAbandoned):
             abandon_last_copies(self.topics, event.node)
             return True
-        return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)
+        had_brokers = len(self.topics.brokers) > 0
+        if not self.topics.handle_event(event):
+            return self.transactions.handle_event(event, stamps)
+        if not had_brokers:  # the first one has become live
+            restart_abandoned(self.topics)
+        return True

@@ -85,6 +85,11 @@ class Cluster:
         del self.places[node]
         self._list_nodes(node)
 
+    def replace(self, node, accepts_loss=False):
+        """Give the id to a machine with an empty directory, which does not start yet."""
+        self.places[node] = Location(), self.index + 1, REPLICAS
+        self.apply(self.members, ChangeNodes(tuple(self.members.nodes), (), (node,) * accepts_loss))
+
     @property
     def layout(self):
         return broker_layout(CONFIG, self.members, self.topics)
@@ -280,6 +285,20 @@ def test_the_last_copy_on_a_dead_node_is_given_up_only_with_consent():
         cluster.join()  # the id is reused, by a node that does not have the records
         cluster.settle()
         assert cluster.topics.has_leader(cluster.row("alone")) == accepts_loss
+
+
+def test_a_last_copy_that_is_given_up_while_no_broker_is_live_continues_on_the_first_to_start():
+    for first in (1, 2):
+        cluster = Cluster("", "", "")
+        cluster.create("lost", assignment=((2,),))
+        cluster.create("kept", assignment=((3,),))
+        for node in (1, 2, 3):
+            cluster.stop(node)
+        cluster.replace(2, accepts_loss=True)
+        cluster.start(first)
+        cluster.settle()
+        assert cluster.topics.has_leader(cluster.row("lost")) and cluster.row("lost").replicas == (first,)
+        assert not cluster.topics.has_leader(cluster.row("kept"))
 
 
 def test_a_node_that_restarted_is_not_taken_for_one_that_lost_its_data():

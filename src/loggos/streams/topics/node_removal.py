@@ -7,10 +7,14 @@ node had the last in-sync replica stays offline, as it does while that node is d
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.table_rows import PartitionRow, Replica
+
+_ABANDONED: Final = -1  # in place of the directory id of a last copy that was given up; no broker has this id
 
 
 def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:
@@ -42,10 +46,21 @@ def drop_node(topics: Topics, node: int) -> None:
 
 
 def abandon_last_copies(topics: Topics, node: int) -> None:
-    """Continue on other brokers, with data loss, the partitions of which a removed or replaced node had the last copy."""
-    if len(topics.brokers):
-        for partition in [each for each in topics.partitions if is_last_copy(topics, each, node)]:
+    """Continue on other brokers, with data loss, the partitions of which a removed or replaced node had the last copy.
+
+    If no broker is live, they are marked for `restart_abandoned`.
+    """
+    for partition in [each for each in topics.partitions if is_last_copy(topics, each, node)]:
+        if len(topics.brokers):
             topics.partitions.put(_restarted(topics, _without(partition, node)))
+        else:
+            topics.partitions.put(replace(partition, isr=(Replica(node, _ABANDONED),), epoch=partition.epoch + 1))
+
+
+def restart_abandoned(topics: Topics) -> None:
+    """Continue, with data loss, the partitions whose last copy was given up while no broker was live. One must be live."""
+    for partition in [each for each in topics.partitions if each.isr and each.isr[0].directory == _ABANDONED]:
+        topics.partitions.put(_restarted(topics, _without(partition, partition.isr[0].node)))
 
 
 def _without(partition: PartitionRow, node: int) -> PartitionRow:
