@@ -85,6 +85,12 @@ class NodeRemoved(Event, frozen=True, tag="NodeRemoved"):
     node: int
 
 
+class NodeReplaced(Event, frozen=True, tag="NodeReplaced"):
+    """Another machine, which has none of this node's replicas, has taken its id."""
+
+    node: int
+
+
 class NodeDataAbandoned(Event, frozen=True, tag="NodeDataAbandoned"):
     """The operator has accepted the loss of the data that only this node had, as it is removed or replaced (safety rule 42)."""
 

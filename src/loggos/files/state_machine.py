@@ -24,6 +24,7 @@ from loggos.base.events import (
     NodeDataAbandoned,
     NodeDrainChanged,
     NodeRemoved,
+    NodeReplaced,
     RegistrationDraining,
     RegistrationFenced,
     RegistrationLive,
@@ -85,7 +86,7 @@ class FilesStateMachine(TableStateMachine):
     LEVEL = 4
     CONSUMES = (
         *(RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased),
-        *(NodeDrainChanged, NodeRemoved, NodeDataAbandoned),
+        *(NodeDrainChanged, NodeRemoved, NodeReplaced, NodeDataAbandoned),
     )
 
     BLOCKS: ClassVar[type[BlockManager]] = BlockManager
@@ -191,6 +192,8 @@ class FilesStateMachine(TableStateMachine):
                 self.blocks.set_draining(node, is_draining=is_draining)
             case NodeRemoved(node):
                 self.blocks.drop_node(node)
+            case NodeReplaced(node):
+                self.blocks.drop_replicas(node)
             case NodeDataAbandoned(node):
                 self.blocks.abandon_last_copies(node)
             case _:

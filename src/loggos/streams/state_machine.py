@@ -15,6 +15,7 @@ from loggos.base.events import (
     LockReleased,
     NodeDataAbandoned,
     NodeRemoved,
+    NodeReplaced,
     RegistrationDraining,
     RegistrationFenced,
     RegistrationLive,
@@ -25,7 +26,7 @@ from loggos.streams.groups.commands import Groups
 from loggos.streams.quotas.commands import Quotas
 from loggos.streams.topics.changes import TopicChanges
 from loggos.streams.topics.commands import DropTopic, Topics
-from loggos.streams.topics.node_removal import abandon_last_copies, drop_node, restart_abandoned
+from loggos.streams.topics.node_removal import abandon_last_copies, drop_from_isrs, drop_node, restart_abandoned
 from loggos.streams.transactions.commands import Transactions
 
 STREAMS = 3  # the id of the state machine
@@ -44,6 +45,7 @@ class StreamsMachine(TableStateMachine):
         LockBound,
         LockReleased,
         NodeRemoved,
+        NodeReplaced,
         NodeDataAbandoned,
     )
 
@@ -68,12 +70,15 @@ class StreamsMachine(TableStateMachine):
         return dropped
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        """Apply an event of another state machine about a broker's registration, a removed node or a lock.
+        """Apply an event of another state machine about a broker's registration, a removed or replaced node, or a lock.
 
         Return whether it changed the state.
         """
         if isinstance(event, NodeRemoved):
             drop_node(self.topics, event.node)
+            return True
+        if isinstance(event, NodeReplaced):
+            drop_from_isrs(self.topics, event.node)
             return True
         if isinstance(event, NodeDataAbandoned):
             abandon_last_copies(self.topics, event.node)

@@ -71,6 +71,11 @@ def test_one_node_grows_to_five_and_shrinks_to_one_under_load(seed):
 
 
 def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
+    async def replace(node, address):
+        record = await node.membership.replace(3, address)
+        assert not (await node.placement.progress(3)).held_blocks, "the machine that takes the id has no replicas yet"
+        return record
+
     async def scenario(site):
         await site.configure(4)
         await site.create_topic("t", 4)
@@ -81,7 +86,7 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
         await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
         is_repaired = lambda block: not block.length or {1, 2, 4} <= set(block.holders)
         await until(lambda: all(map(is_repaired, site.blocks.all)), "the blocks are replicated elsewhere", 20)
-        await site.replace(3)
+        await site.replace(3, replace)
         await site.settle()
         assert stored_bytes(site)[3] > stored_bytes(site).total() / 8
         await site.create_topic("alone", 1, replicas=(1,))

@@ -88,7 +88,7 @@ class Cluster:
     def replace(self, node, accepts_loss=False):
         """Give the id to a machine with an empty directory, which does not start yet."""
         self.places[node] = Location(), self.index + 1, REPLICAS
-        self.apply(self.members, ChangeNodes(tuple(self.members.nodes), (), (node,) * accepts_loss))
+        self.apply(self.members, ChangeNodes(tuple(self.members.nodes), (), (node,) * accepts_loss, (node,)))
 
     @property
     def layout(self):
@@ -299,6 +299,20 @@ def test_a_last_copy_that_is_given_up_while_no_broker_is_live_continues_on_the_f
         cluster.settle()
         assert cluster.topics.has_leader(cluster.row("lost")) and cluster.row("lost").replicas == (first,)
         assert not cluster.topics.has_leader(cluster.row("kept"))
+
+
+def test_a_replaced_node_does_not_count_as_a_copy_before_its_successor_has_started():
+    cluster = Cluster("", "", "")
+    cluster.create("t", assignment=((2, 3),))
+    cluster.stop(2)
+    cluster.stop(3)
+    cluster.replace(2)
+    assert cluster.progress(3).lost_partitions == ("t-0",)
+    cluster.replace(3, accepts_loss=True)
+    cluster.start(2)
+    cluster.start(3)
+    cluster.settle()
+    assert cluster.topics.has_leader(cluster.row("t")) and len(cluster.row("t").isr) == 2
 
 
 def test_a_node_that_restarted_is_not_taken_for_one_that_lost_its_data():

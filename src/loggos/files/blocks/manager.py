@@ -184,6 +184,10 @@ class BlockManager:
         if node not in self.stores:
             return
         self.stores.put(DataNode(node, self.stores[node].epoch, mode=AdminState.DECOMMISSION, is_removed=True))
+        self.drop_replicas(node)
+
+    def drop_replicas(self, node: int) -> None:
+        """Delete from the block metadata the replicas that a removed or replaced node had, except for last copies."""
         for block in [each for each in self.all if node in each.holders or node in each.damaged]:
             if not placement.is_last_copy(block, node):
                 self._drop_replica(block, node)

@@ -185,7 +185,9 @@ class MembershipManager:
                 replica.engine.propose(encode_batch(replica.next_stamps(), ()))
             return False
         removed = tuple(info.node for info in self._present.nodes if planned.get(info.node) is None)
-        command = ChangeNodes(planned.nodes, removed, abandoned)
+        joined = {info.node: info.joined for info in self._present.nodes}
+        replaced = tuple(info.node for info in planned.nodes if joined.get(info.node, info.joined) != info.joined)
+        command = ChangeNodes(planned.nodes, removed, abandoned, replaced)
         runs = [encode_run(MEMBERS, NO_NODE, 0, command.encoded())] if MEMBERS in replica.registry.machines else []
         batch = encode_batch(replica.next_stamps(), runs)
         return replica.engine.change_members(planned.voters, planned.learners, planned.encode(), batch)

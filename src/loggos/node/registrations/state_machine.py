@@ -19,6 +19,7 @@ from loggos.base.events import (
     NodeDataAbandoned,
     NodeDrainChanged,
     NodeRemoved,
+    NodeReplaced,
     RegistrationDraining,
     RegistrationFenced,
     RegistrationLive,
@@ -168,13 +169,14 @@ class Fence(Command, frozen=True, tag=3):
 class ChangeNodes(Command, frozen=True, tag=4):
     """The command that replaces the list of nodes, and drops all that is recorded about the ids in `removed`.
 
-    `abandoned` has the ids that pass to another machine, if the operator has accepted the loss of their last copies.
+    `replaced` has the ids that pass to another machine, and `abandoned` those of them whose last copies the operator gives up.
     It needs feature level 5. The leader puts it into the log entry that changes the members, so both take effect together.
     """
 
     nodes: tuple[NodeInfo, ...]
     removed: tuple[int, ...]
     abandoned: tuple[int, ...] = ()
+    replaced: tuple[int, ...] = ()
 
 
 class StartDrain(Command, frozen=True, tag=10):
@@ -200,7 +202,10 @@ class MembersStateMachine(TableStateMachine):
 
     ID = MEMBERS
     LEVEL = LEVEL
-    EMITS = (RegistrationLive, RegistrationDraining, RegistrationFenced, NodeRemoved, NodeDataAbandoned, NodeDrainChanged)
+    EMITS = (
+        *(RegistrationLive, RegistrationDraining, RegistrationFenced),
+        *(NodeRemoved, NodeReplaced, NodeDataAbandoned, NodeDrainChanged),
+    )
 
     def __init__(self) -> None:
         self.registrations: Table[RegistrationKey, Registration] = Table(Registration, lambda registration: registration.key)
@@ -284,8 +289,10 @@ class MembersStateMachine(TableStateMachine):
                 self.nodes.put(info)
         for node in command.removed:
             self._drop_node(node)
-        for node in command.abandoned:
+        for node in command.replaced:
             self._fence_node(node)  # so that the partitions do not continue on the machine that is being replaced
+            self.emit(NodeReplaced(node))
+        for node in command.abandoned:
             self.emit(NodeDataAbandoned(node))
         return len(self.nodes)
 

@@ -45,6 +45,20 @@ def drop_node(topics: Topics, node: int) -> None:
             topics.partitions.put(topics.elect(changed) or changed)
 
 
+def drop_from_isrs(topics: Topics, node: int) -> None:
+    """Remove a replaced node from each ISR in which it is not the last copy. Its successor keeps the assignments.
+
+    Otherwise the node would count as a copy until the successor has started, and the real last copy could be replaced too.
+    """
+    for partition in [each for each in topics.partitions if node in each.in_sync]:
+        if not is_last_copy(topics, partition, node):
+            isr = tuple([replica for replica in partition.isr if replica.node != node])
+            changed = replace(partition, isr=isr, epoch=partition.epoch + 1)
+            if partition.leader == node:
+                changed = replace(changed, leader=0, leader_broker_epoch=0)
+            topics.partitions.put(topics.elect(changed) or changed)
+
+
 def abandon_last_copies(topics: Topics, node: int) -> None:
     """Continue on other brokers, with data loss, the partitions of which a removed or replaced node had the last copy.
 
