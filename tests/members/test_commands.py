@@ -145,6 +145,9 @@ def test_a_data_node_is_drained_and_moves_to_other_ports(site):
     machine.flags[-1] = str(site.free_base())
     moved = machine.start_again()["address"]
     eventually(lambda: site.api.call("members/list")[1]["address"] == moved and 2 in site.roles(), "the node has moved")
+    loggos("topic", "create", "pair", "--profile", site.profile)
+    refusal = error_line("members", "remove", "2", "--config-dir", str(site.founder.files.directory), code=1)
+    assert "--reduce-replication" in refusal  # and not a request for confirmation
 
 
 @pytest.mark.full

@@ -208,6 +208,8 @@ def remove(
     if obstacle := removal_obstacle(session.members, member):
         raise CommandError(Situation.REJECTED, obstacle)
     api = avoiding(session.api, session.members, member)
+    request = {**member_id(member), "reduce_replication": reduce_replication, "accept_loss": accept_loss}
+    call_repeatable(api, "members/drain", **request, dry_run=True)
     progress = call_repeatable(api, "members/progress", **member_id(member))
     lines = [f"Node {node} at {member['address']} ({member['role']}, {_state(member)}) holds {describe_held(progress)}."]
     if accept_loss and (loss := describe_loss(progress)):
@@ -215,7 +217,7 @@ def remove(
     warnings = voter_warnings([each for each in session.members if each is not member])
     _confirm("\n".join([*lines, "It will be drained and removed.", *(f"Afterwards, {each}." for each in warnings)]), yes)
 
-    call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication, accept_loss=accept_loss)
+    call_repeatable(api, "members/drain", **request)
     progress = wait_for_drain(api, member, lambda each: each["can_remove"])
     _remove_drained(api, member)
     if session.profile is not None:

@@ -56,11 +56,15 @@ class PlacementService(NodeService):
         `reduce_replication` allows fewer nodes to remain than a replication factor. `accept_loss` allows the node to be removed
         with data that cannot be copied.
         """
+        await self.check_drain(node, reduce_replication=reduce_replication, accept_loss=accept_loss)
+        await self._propose(StartDrain(Drain(node, reduce_replication, accept_loss)))
+
+    async def check_drain(self, node: int, *, reduce_replication: bool, accept_loss: bool) -> None:
+        """Raise CommandRejectedError if `drain` with these arguments would be refused. Changes nothing."""
         await self._catch_up(node)
-        drain = Drain(node, reduce_replication, accept_loss)
-        if refusal := (await self._survey(drain)).refusal:
+        if refusal := (await self._survey(Drain(node, reduce_replication, accept_loss))).refusal:
             raise CommandRejectedError(refusal)
-        await self._propose(StartDrain(drain))
+        self._check_level()
 
     async def cancel_drain(self, node: int) -> None:
         """Return a draining node to service. It then takes its share of the data again."""
@@ -74,9 +78,12 @@ class PlacementService(NodeService):
         survey = await self._survey(drain or Drain(node))
         return survey.result(is_draining=drain is not None and drain == self._members.drain_of(node))
 
-    async def _propose(self, command: StartDrain | CancelDrain) -> None:
+    def _check_level(self) -> None:
         if self._replica.level < DRAIN_LEVEL:
             raise level_not_active_error("draining a node", DRAIN_LEVEL, self._replica.level)
+
+    async def _propose(self, command: StartDrain | CancelDrain) -> None:
+        self._check_level()
         self._proposer = self._proposer or Proposer(self._replica, MEMBERS)  # subscribed late, because it costs every batch time
         await self._proposer.propose(command)
 

@@ -45,10 +45,14 @@ class MemberId(Arguments, frozen=True):
 
 
 class Drain(MemberId, frozen=True):
-    """The arguments of the admin API call that drains a node, including whether fewer replicas or data loss are accepted."""
+    """The arguments of the admin API call that drains a node, including whether fewer replicas or data loss are accepted.
+
+    With `dry_run`, the call only checks whether the drain would be refused.
+    """
 
     reduce_replication: bool = False
     accept_loss: bool = False
+    dry_run: bool = False
 
 
 class TokenRequest(Arguments, frozen=True):
@@ -111,6 +115,9 @@ async def drain(call: Call, arguments: Drain) -> None:
     """Start to move a node's partitions and blocks to the other nodes."""
     await _require(call, arguments)
     accepted = {"reduce_replication": arguments.reduce_replication, "accept_loss": arguments.accept_loss}
+    if arguments.dry_run:
+        await call.node.placement.check_drain(arguments.node, **accepted)
+        return
     await call.node.placement.drain(arguments.node, **accepted)
     call.audit("drain node", node=arguments.node, **accepted)
 
