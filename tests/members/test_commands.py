@@ -116,6 +116,8 @@ def test_a_join_that_fails_names_the_cause_and_changes_nothing(site, tmp_path):
         with pytest.raises(AdminError, match=cause):
             site.api.call(route, **arguments)
     assert len(site.api.call("members/list")) == 1
+    assert "is already running as node 1 of cluster 'orders'" in site.founder.refused("init", "--zone", "west", code=2)
+    assert "west" not in site.founder.files.config.read_text()
 
     files = NodeFiles.locate(tmp_path / "joiner")
     files.config.mkdir()  # interrupts the join after the cluster has added the member

@@ -33,6 +33,7 @@ from loggos.cli.ports import check_ports_free
 from loggos.cli.up import ChildNode
 from loggos.client.admin_api import AdminClient, node_profile
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.host.child import lock_holders
 from loggos.host.signals import exit_on_stop_signals, stop_signals
 from loggos.node.config import NodeConfig, is_loopback, read
 from loggos.node.membership.saved_members import founder_record
@@ -63,9 +64,13 @@ class StartOptions:
         return self.install or self.units is not None
 
     def check(self, files: NodeFiles) -> None:
-        """Raise ConfigError if the node cannot be left to systemd as requested. Changes nothing."""
+        """Raise ConfigError if the node cannot be started as requested. Changes nothing."""
         if self.has_unit:
             systemd.check_installable(files, self.units, starts=self.install)
+        elif files.is_configured and lock_holders(str(files.data)):
+            config = validated(read(files.config), files)
+            hint = "see `loggos members ls`, or stop the node first to change its settings"
+            raise ConfigError(f"this machine is already running as node {config.id} of cluster {config.cluster!r}: {hint}")
 
 
 def init(files: NodeFiles, cluster: str | None, machine: MachineOptions, start: StartOptions) -> int:
