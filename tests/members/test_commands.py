@@ -6,7 +6,9 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from msgspec.structs import replace
 
+from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.cli.join import enrol, parse_console
 from loggos.cli.node_files import JOIN_CLAIM, NodeFiles
@@ -128,6 +130,13 @@ def test_a_join_that_fails_names_the_cause_and_changes_nothing(site, tmp_path):
         join(token, "other")
     assert join(token).id == 2 and files.read(JOIN_CLAIM) is None
     assert [(member["node"], member["role"]) for member in site.api.call("members/list")] == [(1, "voter"), (2, "learner")]
+
+    records = SecretsRecordStore(files.secrets, 2)
+    record = records.read()
+    for cluster_id in (record.cluster_id + 1, 0):  # another cluster with the same CA, and one that was never started
+        records.write(replace(record, cluster_id=cluster_id))
+        join(site.token())
+        assert records.read() == record
 
     unused = site.token()
     assert site.api.call("members/revoke-tokens") == {"revoked": 3}  # with the two that `init` has printed

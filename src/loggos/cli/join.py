@@ -140,8 +140,8 @@ def enrol(
     return config
 
 
-def _former_membership(files: NodeFiles) -> tuple[int, int] | None:
-    """Return the id of this machine's node and the log slot in which it joined, or None if it has no record of that."""
+def _former_membership(files: NodeFiles) -> tuple[int, int, int] | None:
+    """Return the cluster id and node id of this machine's node, and the log slot in which it joined; or None without a record."""
     if not files.is_configured:
         return None
     try:
@@ -149,7 +149,7 @@ def _former_membership(files: NodeFiles) -> tuple[int, int] | None:
         record = SecretsRecordStore(config.security.secrets, config.id).read()
     except ConfigError:  # joining again is the way to replace a damaged file
         return None
-    return None if record is None else (record.node, record.joined)
+    return None if record is None else (record.cluster_id, record.node, record.joined)
 
 
 def _digest(token: JoinToken) -> str:

@@ -21,6 +21,7 @@ from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret
 from loggos.security.join_tokens import ANOTHER_TOKEN, ClaimToken, IssuedToken
 from loggos.security.secrets_directory import SecretsDirectory
+from loggos.storage.identity import NO_CLUSTER_ID
 
 PROBE_TIMEOUT_S: Final = 5.0
 _PROBE_BYTES: Final = 16
@@ -32,14 +33,14 @@ class JoinRequest(Arguments, frozen=True):
 
     `secret` is from its one-time join token. `claim` identifies the machine, so that only it can repeat the call with that token
     (security/join_tokens.py). `address` is where other nodes will reach it. If the machine has been a node before, `former` is
-    its id and the log slot in which it joined.
+    its cluster id, its node id, and the log slot in which it joined.
     """
 
     secret: Word
     claim: Word
     address: Word
     wants_vote: bool = True
-    former: tuple[int, int] | None = None
+    former: tuple[int, int, int] | None = None
 
     def __repr__(self) -> str:
         return f"JoinRequest({self.address!r})"
@@ -130,8 +131,17 @@ async def probe(call: Call, request: JoinRequest) -> dict[str, str | bool]:
         raise ApiError(f"the cluster cannot reach this machine at {request.address} ({reason.lower()}): {hint}", 409) from None
     transport.write(word.encode())
     transport.close()
-    members = [(member.node, member.joined) for member in call.node.membership.members()]
-    return {"sent": word, "is_member": request.former in members and not token.replaces}
+    return {"sent": word, "is_member": _is_member(call.node, request) and not token.replaces}
+
+
+def _is_member(node: Node, request: JoinRequest) -> bool:
+    """Return whether the machine's former node is a member of this cluster, and not of another one with the same CA."""
+    if request.former is None:
+        return False
+    cluster_id, number, joined = request.former
+    hello = node.member.mesh.hello
+    is_ours = cluster_id != NO_CLUSTER_ID and cluster_id in (hello.cluster_id, hello.recovered_from)
+    return is_ours and any((member.node, member.joined) == (number, joined) for member in node.membership.members())
 
 
 async def join(call: Call, request: JoinRequest) -> Admission:
