@@ -39,6 +39,7 @@ CLIENTS: Final = 50
 STORM_CLIENTS: Final = 1_000
 RECORD_BYTES: Final = 16 << 10
 TIMEOUT_S: Final = 120.0
+RETRY_DELAY_S: Final = 0.1  # kazoo's first
 _AUTH_XID: Final = -4
 _AUTH: Final = 100
 _REPLY: Final = struct.Struct(">iqi")  # xid, zxid, error code
@@ -95,20 +96,39 @@ async def _call(connection: Connection, request: bytes) -> bytes:
     return await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
 
 
-async def _open_sessions(system: System, count: int) -> list[Connection]:
-    """Open this many ZooKeeper sessions at once, spread over the nodes, and sign them in if the cluster is secured."""
+async def _open_sessions(system: System, count: int) -> tuple[list[Connection], int]:
+    """Open this many ZooKeeper sessions at once, spread over the nodes, and sign them in if the cluster is secured.
+
+    A client that is disconnected connects again, as stock clients do. Returns the connections, and how often that happened.
+    """
     profile = system.profile
     context = profile.ssl_context() if profile is not None else None
+    deadline_s = time.monotonic() + TIMEOUT_S
+    retries = 0
 
     async def open_one(address: str) -> Connection:
-        connection = await asyncio.open_connection(*split_address(address), ssl=context)
-        await _call(connection, wire.connect_request(30_000))
-        if profile is not None:
-            body = bytes(4) + wire.buffer(b"digest") + wire.buffer(f"{profile.user}:{profile.secret}".encode())
-            await _call(connection, wire.request(_AUTH_XID, _AUTH, body))
-        return connection
+        nonlocal retries
+        while time.monotonic() < deadline_s:
+            try:
+                connection = await asyncio.open_connection(*split_address(address), ssl=context)
+                await _call(connection, wire.connect_request(30_000))
+                if profile is not None:
+                    await _sign_in(connection, profile)
+                return connection
+            except (ConnectionError, EOFError):
+                retries += 1
+                await asyncio.sleep(RETRY_DELAY_S)
+        raise ClusterError(f"a client could not connect within {TIMEOUT_S:.0f} s")
 
-    return await asyncio.gather(*(open_one(system.addresses[number % len(system.addresses)]) for number in range(count)))
+    addresses = system.addresses
+    connections = await asyncio.gather(*(open_one(addresses[number % len(addresses)]) for number in range(count)))
+    return connections, retries
+
+
+async def _sign_in(connection: Connection, profile: Profile) -> None:
+    body = bytes(4) + wire.buffer(b"digest") + wire.buffer(f"{profile.user}:{profile.secret}".encode())
+    if code := _REPLY.unpack_from(await _call(connection, wire.request(_AUTH_XID, _AUTH, body)))[2]:
+        raise ClusterError(f"a sign-in failed with ZooKeeper's error {code}")
 
 
 async def _close_sessions(connections: list[Connection]) -> None:
@@ -129,7 +149,7 @@ def _znode_requests(operation: int, body: bytes, count: int) -> Callable[[System
                 raise ClusterError(f"a request failed with ZooKeeper's error {code}")
 
     async def measure(system: System, share: float) -> float:
-        connections = await _open_sessions(system, CLIENTS)
+        connections, _ = await _open_sessions(system, CLIENTS)
         before_s = system.cpu_s()
         await asyncio.gather(*(repeat(connection, max(int(count * share), 1)) for connection in connections))
         used_s = system.cpu_s() - before_s
@@ -184,12 +204,12 @@ WORKLOADS: Final = {  # with the floor and the goal of the ratio
 }
 
 
-async def _storm(system: System, count: int) -> float:
+async def _storm(system: System, count: int) -> tuple[float, int]:
     began_s = time.monotonic()
-    connections = await _open_sessions(system, count)
+    connections, retries = await _open_sessions(system, count)
     took_s = time.monotonic() - began_s
     await _close_sessions(connections)
-    return took_s
+    return took_s, retries
 
 
 def _leader_changes(system: System) -> int:
@@ -226,11 +246,10 @@ def run(options: workspace.SuiteOptions) -> Report:
             report.tables.append(_cpu_table(plain, secured, options))
             count = max(int(STORM_CLIENTS * options.share), 1)
             before = _leader_changes(secured)
-            took_s = loop.run(lambda: _storm(secured, count))
-            row = (f"{count:,}", f"{took_s:.1f}", str(_leader_changes(secured) - before), "no election; 10 s")
-            report.tables.append(
-                Table("Clients that connect and sign in at once", ("clients", "s", "leader changes", "goal"), [row])
-            )
+            took_s, retries = loop.run(lambda: _storm(secured, count))
+            row = (f"{count:,}", f"{took_s:.1f}", str(retries), str(_leader_changes(secured) - before), "no election; 10 s")
+            header = ("clients", "s", "reconnects", "leader changes", "goal")
+            report.tables.append(Table("Clients that connect and sign in at once", header, [row]))
         except (ClusterError, OSError, EOFError) as error:
             report.problems.append(str(error))
     return report

@@ -99,7 +99,7 @@ class _Accepted(TlsConnection):
         if self._is_node:
             self._network.between_nodes[self] = None
 
-    def data_received(self, data: bytes) -> None:
+    def receive_in_steps(self, data: bytes) -> None:
         if not self._has_input:
             self._has_input = True
             if data[0] == _HANDSHAKE_RECORD:
@@ -113,7 +113,7 @@ class _Accepted(TlsConnection):
             else:
                 self._end_wait()
                 self._network.plain[self] = None
-        super().data_received(data)
+        super().receive_in_steps(data)
 
     def handshake_needed(self) -> None:
         if not self._is_queued:

@@ -37,10 +37,11 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self.is_handshaking = False
         self.is_attached = False  # whether the application's `connection_made` was called
         self._deliver: Callable[[], bool] = self._deliver_plain
-        self._reads_bytes = False  # TLS is on, and the application is no BufferedProtocol
+        self._reads_bytes = False  # the handshake is done, and the application is no BufferedProtocol
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._input = _NOTHING  # received bytes that were passed on to neither OpenSSL nor the application
+        self._decrypted: list[bytes] = []  # the start of the next piece for the application
         self._early_output: list[bytes] = []  # written during the handshake
         self._has_sent_hello = False  # this side has sent its first handshake messages, which are the costly ones
         self._is_paused = False
@@ -56,8 +57,8 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         """Encrypt the connection, beginning with the input that was not yet delivered."""
         self._tls_context = context  # OpenSSL may use its SNI callback even after that has switched to another context
         self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
-        self._reads_bytes = not isinstance(self.application, asyncio.BufferedProtocol)
-        self._deliver = self._decrypt_to_bytes if self._reads_bytes else self._decrypt_into_buffer
+        is_buffered = isinstance(self.application, asyncio.BufferedProtocol)
+        self._deliver = self._decrypt_into_buffer if is_buffered else self._decrypt_to_bytes
         self.is_handshaking = True
 
     # --- the handshake ----------------------------------------------------------------------------------------------------------
@@ -90,6 +91,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._has_sent_hello |= self._outgoing.pending > 0
         self._flush()
         if not self.is_handshaking:
+            self._reads_bytes = not isinstance(self.application, asyncio.BufferedProtocol)
             self.writelines(self._early_output)
             self._early_output.clear()
             self.handshake_done()
@@ -106,11 +108,33 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self.socket = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        if self._has_ended:  # whatever follows a close_notify is ignored (RFC 8446, section 6.1)
+        """Decrypt input for the application. A small request in one record, the common case, takes as few calls as possible."""
+        if not self._reads_bytes or self._input or self._is_paused or self._has_ended or len(data) > STEP_BYTES:
+            self.receive_in_steps(data)
             return
-        if self._reads_bytes and not (self._input or self._is_paused or self.is_handshaking) and len(data) <= STEP_BYTES:
-            self._incoming.write(data)  # the common case, a small request, needs no steps
-            self._deliver_all()
+        tls, incoming = self.tls, self._incoming
+        assert tls is not None
+        incoming.write(data)
+        try:
+            first = tls.read(RECORD_BYTES)
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            self._fail(error)
+        else:
+            if not first:
+                self._end_of_input()
+            elif incoming.pending:
+                self._decrypted.append(first)
+                self._deliver_all()
+            else:
+                self.application.data_received(first)  # type: ignore[attr-defined]  # a cast would cost a call per request
+        if self._outgoing.pending > STEP_BYTES:  # as in `_deliver_all`
+            self.socket.abort()
+
+    def receive_in_steps(self, data: bytes) -> None:
+        """Handle input of any size in any state. All input arrives here until the handshake is done."""
+        if self._has_ended:  # whatever follows a close_notify is ignored (RFC 8446, section 6.1)
             return
         self._input = memoryview(bytes(self._input) + data if self._input else data)
         if not self.is_handshaking:
@@ -200,7 +224,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         """Decrypt all input for a Protocol, and pass it on in one piece."""
         tls, incoming = self.tls, self._incoming
         assert tls is not None
-        pieces = []
+        pieces, self._decrypted = self._decrypted, []
         is_closed = False
         while not is_closed and (incoming.pending or (self._input and self._feed())):
             try:
@@ -209,7 +233,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
                 continue
             is_closed = not pieces[-1]
         if data := b"".join(pieces):
-            self.application.data_received(data)  # type: ignore[attr-defined]  # a cast would cost a call per request
+            cast(asyncio.Protocol, self.application).data_received(data)
         if is_closed:
             self._end_of_input()
         return False
