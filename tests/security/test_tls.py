@@ -355,6 +355,36 @@ def test_handshakes_of_nodes_go_first_and_clients_get_half_of_the_time():
     assert second[1] - first[2] >= 0.01  # a lower bound only: a slow machine waits longer
 
 
+def test_a_handshake_that_has_begun_is_finished_before_others_begin(tmp_path):
+    """Otherwise it would wait for the whole storm a second time, and miss its deadline after the costly step was done."""
+
+    def is_established(transport):
+        return transport is not None and transport.tls is not None and not transport.is_handshaking
+
+    async def main():
+        site = Site(tmp_path)
+        context = client_context(site.secrets.ca_bundle())
+        accepted = [Echo() for _ in range(20)]
+        async with site.listening(iter(accepted).__next__) as port:
+            with ExitStack() as stack:
+                clients = []
+                for _ in accepted:  # all are waiting before the server reads the first
+                    raw = socket.create_connection((HOST, port))
+                    client = context.wrap_socket(raw, server_hostname=HOST, do_handshake_on_connect=False)
+                    clients.append(stack.enter_context(client))
+                    client.setblocking(False)
+                    with pytest.raises(ssl.SSLWantReadError):
+                        client.do_handshake()
+                while not any(is_established(getattr(echo, "transport", None)) for echo in accepted):
+                    await asyncio.sleep(0)
+                    for client in clients:
+                        with suppress(ssl.SSLWantReadError):
+                            client.do_handshake()
+                return sum(client.version() is not None for client in clients)
+
+    assert run(main) < 10
+
+
 def test_a_pause_of_the_machine_during_a_handshake_does_not_shut_clients_out_for_as_long_again():
     async def main():
         loop = asyncio.get_running_loop()

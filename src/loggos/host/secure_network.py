@@ -24,6 +24,7 @@ NODE_HANDSHAKE_DEADLINE_S: Final = 10.0  # on a port for nodes, from connecting 
 NODE_HANDSHAKES_MAX: Final = 64  # on those ports; beyond it the oldest is closed, since a real node is quick
 DISTRUST_DELAY_S: Final = 2.0  # lets the last messages of a CA rotation arrive before the connections between nodes are closed
 CLIENT_WAIT_MAX_S: Final = 0.25  # a step that seems longer was interrupted, for example by a pause of the virtual machine
+_HANDSHAKE_STEPS: Final = 3  # with a HelloRetryRequest; a client that needs more has no priority
 _HANDSHAKE_RECORD: Final = 0x16
 _HTTP_METHODS: Final = (b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE", b"OPTI")
 _USE_HTTPS: Final = (
@@ -36,19 +37,22 @@ class HandshakeQueue:
     """Runs one step of a TLS handshake per loop iteration, so that many connecting clients delay no heartbeat (safety rule 35).
 
     Other nodes go first. After a client's step, clients wait for as long as it took, so they get at most half of the time.
+    Handshakes that have begun go before the others. If they queued again, most of a storm would miss the deadline for connecting
+    after their costly step, and come back to repeat it.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, monotonic: Callable[[], float]) -> None:
         self._loop = loop
         self._monotonic = monotonic
         self._nodes: deque[Callable[[], None]] = deque()
+        self._begun: deque[Callable[[], None]] = deque()
         self._clients: deque[Callable[[], None]] = deque()
         self._clients_from_s = 0.0
         self._next: asyncio.Handle | None = None
 
-    def add(self, step: Callable[[], None], *, is_node: bool) -> None:
-        """Queue `step`, a step of a TLS handshake, for a later event loop iteration. With `is_node`, it goes ahead of clients."""
-        (self._nodes if is_node else self._clients).append(step)
+    def add(self, step: Callable[[], None], *, is_node: bool, has_begun: bool = False) -> None:
+        """Queue `step`, a step of a TLS handshake, for a later event loop iteration. Either flag moves it ahead of others."""
+        (self._nodes if is_node else self._begun if has_begun else self._clients).append(step)
         if self._next is None or (is_node and len(self._nodes) == 1):
             self._schedule()
 
@@ -57,13 +61,13 @@ class HandshakeQueue:
             self._next.cancel()
             self._next = None
         wait_s = 0.0 if self._nodes else self._clients_from_s - self._monotonic()
-        if self._nodes or self._clients:
+        if self._nodes or self._begun or self._clients:
             self._next = self._loop.call_later(wait_s, self._run) if wait_s > 0 else self._loop.call_soon(self._run)
 
     def _run(self) -> None:
         self._next = None
         began_s = self._monotonic()
-        (self._nodes or self._clients).popleft()()
+        (self._nodes or self._begun or self._clients).popleft()()
         ended_s = self._monotonic()
         self._clients_from_s = ended_s + min(ended_s - began_s, CLIENT_WAIT_MAX_S)
         self._schedule()
@@ -80,6 +84,7 @@ class _Accepted(TlsConnection):
         self._network = network
         self._is_node = is_node
         self._has_input = self._is_queued = False
+        self._turns = 0
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -118,9 +123,10 @@ class _Accepted(TlsConnection):
     def handshake_needed(self) -> None:
         if not self._is_queued:
             self._is_queued = True
-            self._network.handshakes.add(self._take_turn, is_node=self._is_node)
+            self._network.handshakes.add(self._take_turn, is_node=self._is_node, has_begun=0 < self._turns < _HANDSHAKE_STEPS)
 
     def _take_turn(self) -> None:
+        self._turns += 1
         self._is_queued = False
         self.advance_handshake()
 
