@@ -53,3 +53,17 @@ def test_the_history_is_bounded_and_keeps_a_backup_of_every_location():
         apply(machine, EndBackup(str(number), True))
     assert len(machine.backups) == HISTORY_MAX and "0" in machine.backups and "1" not in machine.backups
     assert [apply(machine, BeginBackup(f"r{number}", "/daily")) for number in range(RUNNING_MAX + 1)][-2:] == [True, False]
+
+
+@pytest.mark.parametrize("is_end_lost", [False, True])
+def test_the_newest_complete_backup_of_a_location_outlasts_any_number_of_others(is_end_lost):
+    machine = BackupsStateMachine()
+    for name in ("a", "b"):
+        apply(machine, BeginBackup(name, "/weekly"))
+        apply(machine, EndBackup(name, name == "a" or not is_end_lost))
+    for number in range(3 * HISTORY_MAX):
+        name = f"c{number:03}"
+        fails = number // HISTORY_MAX == 1
+        apply(machine, BeginBackup(name, "/weekly", "b") if fails else BeginBackup(name, "/hourly"))
+        apply(machine, EndBackup(name, not fails))
+    assert len(machine.backups) == HISTORY_MAX and "b" in machine.backups and "a" not in machine.backups

@@ -111,7 +111,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
             raise NotReadyError("this node is beginning another backup")
         env = self._context.env
         name = _backup_name(env.clock.wall_ms(), env.entropy.token(4), after)
-        command = BeginBackup(name, location)
+        command = BeginBackup(name, location, after)
         copy = self._starting = _StateCopy(name, command.encoded())
         try:
             await self._replica.snapshots.creator.wait_until_idle()

@@ -6,7 +6,6 @@ returns, so a renewal that succeeds shows that nothing was deleted since the bac
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,11 +38,12 @@ class BackupRow(Record, frozen=True):
 class BeginBackup(Command, frozen=True, tag=1):
     """Log command that begins a backup, which will show the cluster as of this command.
 
-    Nodes delete and compact nothing until the backup ends or expires.
+    Nodes delete and compact nothing until the backup ends or expires. `after` names the newest backup at `location`, if any.
     """
 
     name: str
     location: str
+    after: str = ""
 
 
 class RenewBackup(Command, frozen=True, tag=2):
@@ -108,6 +108,8 @@ class BackupsStateMachine(TableStateMachine):
             raise CommandRejectedError(f"backup {command.name} has begun already")
         if len(self.running()) >= RUNNING_MAX:
             raise CommandRejectedError(f"{RUNNING_MAX} backups are running: wait until one has ended")
+        if (newest := self.backups.get(command.after)) is not None:  # its client may have stopped just before EndBackup
+            self.backups.put(replace(newest, is_complete=True))
         if len(self.backups) >= HISTORY_MAX:
             self._drop_oldest()
         location = command.location[:LOCATION_CHARS_MAX]
@@ -117,11 +119,16 @@ class BackupsStateMachine(TableStateMachine):
     def _drop_oldest(self) -> None:
         """Remove the oldest ended backup from the cluster's bounded list of backups.
 
-        It prefers one that shares its location with another backup, so that every location that may hold data stays listed.
+        It keeps one backup of each location for as long as possible, so that every location that may hold data stays listed. That
+        is the newest complete one, because the next backup there requires it. With lower priority, it also keeps the newest one,
+        which may have a manifest although it has expired.
         """
-        counts = Counter(row.location for row in self.backups)
         ended = [row for row in self.backups if not row.expires_ms]
-        self.backups.drop(next((row for row in ended if counts[row.location] > 1), ended[0]).name)
+        by_name = sorted(ended, key=lambda row: row.name)
+        newest = {row.location: row.name for row in by_name}
+        needed = newest | {row.location: row.name for row in by_name if row.is_complete}
+        rank = lambda row: 2 if needed[row.location] == row.name else int(newest[row.location] == row.name)
+        self.backups.drop(min(ended, key=rank).name)
 
     def _renew(self, command: RenewBackup, index: Index, stamps: Stamps) -> int:
         row = self.backups.get(command.name)
