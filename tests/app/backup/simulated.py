@@ -71,6 +71,7 @@ class SimulatedApi:
             try:
                 if host.is_running:
                     result = self.scene.run(ROUTES[route].handler(call, decoded), node.env, timeout_s)
+                    self.scene.before_call(f"response to {route}", arguments)
                     return result if isinstance(result, bytes) else msgspec.json.decode(msgspec.json.encode(result))
             except NotReadyError as error:
                 reason = str(error)
@@ -82,7 +83,10 @@ class SimulatedApi:
 
 
 class Scene:
-    """Nodes with streams and files. `before(route, action)` runs the action once, just before the client's next such call."""
+    """Nodes with streams and files. `before(route, action)` runs the action once, just before the client's next such call.
+
+    With "response to ROUTE", it runs after a node has served the call.
+    """
 
     def __init__(self, world, nodes, folder):
         self.world = world

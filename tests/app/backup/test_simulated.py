@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from loggos.app.backup.messages import BackupError
 from loggos.app.backup.repository import object_path
-from loggos.app.backup.state_machine import LEASE_MS
+from loggos.app.backup.state_machine import LEASE_MS, RUNNING_MAX
 from loggos.app.backup.verify_and_prune import Verifier, prune
 from loggos.base.limits import STREAMS_RETENTION_MS
 from loggos.client.admin_api import AdminError
+from loggos.client.errors import OutcomeUnknown
 from loggos.node.log_listeners import BaseLogListener
 from loggos.streams.log.batch_header import TRANSACTIONAL, header
 from loggos.streams.topics.changes import DeleteBefore
@@ -168,6 +169,16 @@ def test_a_client_that_stops_renewing_loses_its_lease_and_cannot_complete(one):
     assert not one.repository.names()
     (row,) = one.cluster.nodes["n1"].backups.machine.backups
     assert (row.location, row.is_complete) == (one.repository.location, False)
+
+
+def test_a_begin_whose_response_is_lost_leaves_no_lease(one):
+    def lose():
+        raise OutcomeUnknown("no response")
+
+    for _ in range(RUNNING_MAX):
+        one.before("response to backup/begin", lose)
+    name = one.backup().manifest.name
+    assert [(row.name, row.expires_ms) for row in one.cluster.nodes["n1"].backups.machine.backups] == [(name, 0)]
 
 
 def test_a_snapshot_of_the_node_is_not_disturbed_and_the_backup_starts_over(one):

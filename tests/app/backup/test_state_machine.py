@@ -26,7 +26,7 @@ def apply(machine, command, cluster_ms=0):
 def test_tables(check):
     names = st.sampled_from("abcde")
     commands = st.one_of(
-        st.builds(BeginBackup, names, st.just("/backups")),
+        st.builds(BeginBackup, names, st.just("/backups"), names, st.sampled_from(["", "client"]), st.integers(0, 2)),
         st.builds(RenewBackup, names),
         st.builds(EndBackup, names, st.booleans(), st.booleans()),
         st.builds(ExpireBackup, names),
@@ -44,6 +44,15 @@ def test_a_late_expiry_spares_a_renewed_lease_and_an_ended_lease_never_returns()
     apply(machine, expiry, 2 * LEASE_MS)
     assert not machine.is_running()
     assert not apply(machine, RenewBackup("a"), 2 * LEASE_MS) and not apply(machine, BeginBackup("a", "/backups"))
+
+
+def test_an_attempt_replaces_only_the_earlier_ones_of_its_client_even_at_the_limit():
+    machine = BackupsStateMachine()
+    for number in range(RUNNING_MAX):
+        apply(machine, BeginBackup(f"first of {number}", "/backups", client=str(number)))
+    assert apply(machine, BeginBackup("third of 0", "/backups", client="0", attempt=2))
+    assert not apply(machine, BeginBackup("second of 0, delayed", "/backups", client="0", attempt=1))
+    assert machine.running() == [*[f"first of {number}" for number in range(1, RUNNING_MAX)], "third of 0"]
 
 
 def test_the_history_is_bounded_and_keeps_a_backup_of_every_location():

@@ -101,17 +101,17 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
-    async def begin(self, location: str, after: str = "") -> Begun:
+    async def begin(self, location: str, after: str = "", client: str = "", attempt: int = 0) -> Begun:
         """Begin a backup to `location`: pause deletions in the cluster, and save a snapshot of its metadata on this node.
 
         Return the backup's name, which sorts after `after`, and the nodes to read from. Raises NotReadyError if the client should
-        try again, for example because the node has started a snapshot of its own.
+        try again, for example because the node has started a snapshot of its own. BeginBackup describes `client` and `attempt`.
         """
         if self._starting is not None:
             raise NotReadyError("this node is beginning another backup")
         env = self._context.env
         name = _backup_name(env.clock.wall_ms(), env.entropy.token(4), after)
-        command = BeginBackup(name, location, after)
+        command = BeginBackup(name, location, after, client, attempt)
         copy = self._starting = _StateCopy(name, command.encoded())
         try:
             await self._replica.snapshots.creator.wait_until_idle()

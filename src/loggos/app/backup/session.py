@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -67,20 +68,22 @@ class BackupSession:
         Its name will sort after the name `after`, which may be empty. While a partition has no leader, this starts over. Raises
         BackupError after the last attempt.
         """
-        for delay_s in (*RETRY_DELAYS_S, None):
+        client = secrets.token_hex(8)
+        for attempt, delay_s in enumerate((*RETRY_DELAYS_S, None)):
             try:
-                self._begin_once(location, after)
+                self._begin_once(location, after, client, attempt)
                 return
             except (SourceError, ConnectError, OutcomeUnknown) as error:
                 if delay_s is None:
                     raise BackupError(f"cannot begin a backup: {error}") from None
                 self._sleep(delay_s)
 
-    def _begin_once(self, location: str, after: str) -> None:
+    def _begin_once(self, location: str, after: str, client: str, attempt: int) -> None:
         self._renewed_s = time.monotonic()
-        begun = self.begun = msgspec.convert(
-            self._api.call("backup/begin", timeout_s=LEASE_MS / 1000, location=location, after=after), Begun, strict=False
+        response = self._api.call(
+            "backup/begin", timeout_s=LEASE_MS / 1000, location=location, after=after, client=client, attempt=attempt
         )
+        begun = self.begun = msgspec.convert(response, Begun, strict=False)
         addresses = begun.consoles | self._given
         self._nodes = {node: self._api.at([address]) for node, address in addresses.items()}
         self._api = self._api.at(list(dict.fromkeys([*self._api.consoles, *addresses.values()])))

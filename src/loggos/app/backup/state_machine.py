@@ -25,7 +25,8 @@ LOCATION_CHARS_MAX: Final = 1_024
 class BackupRow(Record, frozen=True):
     """A row in the cluster's table of backups. An incomplete backup may still have left data at the URL `location`.
 
-    `expires_ms` is the cluster time at which the backup is ended unless its client renews it, or 0 once it has ended.
+    `expires_ms` is the cluster time at which the backup is ended unless its client renews it, or 0 once it has ended. `client`
+    and `attempt` are those of the command that began it.
     """
 
     name: str
@@ -33,17 +34,24 @@ class BackupRow(Record, frozen=True):
     began_wall_ms: int
     expires_ms: int = 0
     is_complete: bool = False
+    client: str = ""
+    attempt: int = 0
 
 
 class BeginBackup(Command, frozen=True, tag=1):
     """Log command that begins a backup, which will show the cluster as of this command.
 
     Nodes delete and compact nothing until the backup ends or expires. `after` names the newest backup at `location`, if any.
+
+    `client` is a random id, and `attempt` counts that client's calls. The command replaces the backup of an earlier attempt,
+    which the client cannot end if the response with its name was lost.
     """
 
     name: str
     location: str
     after: str = ""
+    client: str = ""
+    attempt: int = 0
 
 
 class RenewBackup(Command, frozen=True, tag=2):
@@ -106,14 +114,21 @@ class BackupsStateMachine(TableStateMachine):
     def _begin(self, command: BeginBackup, index: Index, stamps: Stamps) -> int:
         if command.name in self.backups:
             raise CommandRejectedError(f"backup {command.name} has begun already")
-        if len(self.running()) >= RUNNING_MAX:
+        attempts = [row for row in self.backups if command.client and row.client == command.client]
+        if any(row.attempt > command.attempt for row in attempts):
+            raise CommandRejectedError(f"the client of backup {command.name} has begun a later one")
+        replaced = [row.name for row in attempts if row.expires_ms]
+        if len(self.running()) - len(replaced) >= RUNNING_MAX:
             raise CommandRejectedError(f"{RUNNING_MAX} backups are running: wait until one has ended")
+        for name in replaced:
+            self.backups.drop(name)
         if (newest := self.backups.get(command.after)) is not None:  # its client may have stopped just before EndBackup
             self.backups.put(replace(newest, is_complete=True))
         if len(self.backups) >= HISTORY_MAX:
             self._drop_oldest()
         location = command.location[:LOCATION_CHARS_MAX]
-        self.backups.put(BackupRow(command.name, location, stamps.wall_ms, stamps.cluster_ms + LEASE_MS))
+        expires_ms = stamps.cluster_ms + LEASE_MS
+        self.backups.put(BackupRow(command.name, location, stamps.wall_ms, expires_ms, False, command.client, command.attempt))
         return int(index)
 
     def _drop_oldest(self) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 from loggos.app.backup.messages import AnyDataRequest, Begun
 from loggos.app.backup.state_machine import EndBackup, RenewBackup
@@ -12,11 +14,14 @@ from loggos.console.api.calls import Arguments, Call, Right, Route
 class Location(Arguments, frozen=True):
     """The arguments of the admin API call that begins a backup: where it will be stored, as a URL without credentials.
 
-    `after` is the name of the newest backup that is stored there, if any.
+    `after` is the name of the newest backup that is stored there, if any. A client that repeats the call sends the same random
+    id `client` with a higher `attempt`, which ends any backup that its earlier calls have begun.
     """
 
     location: str
     after: str = ""
+    client: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    attempt: int = 0
 
 
 class Name(Arguments, frozen=True):
@@ -53,7 +58,7 @@ async def identify(call: Call, arguments: Arguments) -> int:
 
 async def begin(call: Call, arguments: Location) -> Begun:
     """Begin a backup, and return its name and the nodes to read from. This node saves a snapshot of the metadata for it."""
-    begun = await call.node.backups.begin(arguments.location, arguments.after)
+    begun = await call.node.backups.begin(arguments.location, arguments.after, arguments.client, arguments.attempt)
     call.audit("begin backup", name=begun.name, location=arguments.location)
     return begun
 
