@@ -10,8 +10,12 @@ from msgspec.structs import replace
 
 from loggos.app.backup.state_machine import BeginBackup
 from loggos.app.backup.verify_and_prune import prune
+from loggos.app.erasure.messages import CHANNEL, Repack, Request, decode
+from loggos.app.erasure.service import RESEND_S, SILENT_ROUNDS_MAX
 from loggos.base.limits import STREAMS_JOURNAL_BYTES
 from loggos.base.state_machine import CommandRejectedError
+from loggos.files.erasure import FileEraser
+from loggos.node.log_listeners import BaseLogListener
 from loggos.streams.erasure import KeyEraser
 from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.replicas.partition import ACKS_ALL
@@ -344,6 +348,33 @@ def test_a_block_that_moves_to_another_node_during_the_search_is_repacked(one):
         return found
 
     assert one.run(find(), context.env) == [block.id]
+
+
+def test_a_slow_repack_is_sent_again_only_to_a_node_that_has_forgotten_it(one):
+    one.files("PUT", "/kept", "CREATE", b"kept")
+    one.files("PUT", "/f", "CREATE", SECRET)
+    one.files("DELETE", "/f", "DELETE")
+    worker = one.brokers[1].context.erasure
+    sent = []
+
+    class SlowEraser(FileEraser):
+        async def repack(self, blocks):
+            await asyncio.sleep(2)
+            if len(sent) == 1:
+                worker._running.clear()  # as after a restart
+                await asyncio.sleep(10_000)
+            await asyncio.sleep(SILENT_ROUNDS_MAX * RESEND_S)
+            return await super().repack(blocks)
+
+    class Observer(BaseLogListener):
+        def on_peer_message(self, sender, message):
+            if isinstance(request := decode(message), Request) and isinstance(request.step, Repack):
+                sent.append(request)
+
+    worker.files = SlowEraser(worker.files._files, worker.files._is_garbage)
+    one.cluster.nodes["n1"].member.replica.subscribe(CHANNEL, Observer())
+    assert erase(one, "erase_file", "/f").is_complete and not on_disks(one)
+    assert len(sent) == 2
 
 
 def test_a_missing_directory_of_blocks_is_named_and_stops_no_process(one):

@@ -101,11 +101,12 @@ class DeleteBlocks(Step, frozen=True):
 class Request(msgspec.Struct, frozen=True, tag="erase"):
     """A message that asks a node to carry out one step of erasing a key or a file.
 
-    It may be lost, so it is sent repeatedly, with the same `id`, until the node reports that the step is done.
+    It may be lost, so it is sent repeatedly, with the same `id`, until the node reports that the step is done. While the node
+    keeps replying, `step` is None, because it may be large. A node that does not know the `id` ignores such a request.
     """
 
     id: int
-    step: WriteTombstones | RemoveValues | DeleteFromTrash | ClosePacks | FindBlocks | Repack | DeleteBlocks
+    step: WriteTombstones | RemoveValues | DeleteFromTrash | ClosePacks | FindBlocks | Repack | DeleteBlocks | None
 
 
 class StepResult(msgspec.Struct, frozen=True):

@@ -225,6 +225,7 @@ class ErasureService(NodeService, BaseLogListener):
         """
         request = Request(self._context.env.entropy.below(1 << 62), step)
         message = msgspec.msgpack.encode(request)
+        poll = msgspec.msgpack.encode(Request(request.id, None))
         silent_rounds = dict.fromkeys(nodes, 0)  # of the nodes that are awaited
         results: dict[int, StepResult] = {}
         is_done = asyncio.Event()
@@ -240,13 +241,14 @@ class ErasureService(NodeService, BaseLogListener):
 
         self._on_reply[request.id] = on_reply
         try:
-            for _ in range(STEP_ROUNDS_MAX):
+            for number in range(STEP_ROUNDS_MAX):
                 for node in list(silent_rounds):
+                    has_replied = number > 0 and not silent_rounds[node]
                     silent_rounds[node] += 1
                     if silent_rounds[node] > SILENT_ROUNDS_MAX:
                         del silent_rounds[node]
                     elif node == self._replica.node or self._replica.mesh.is_up(NodeId(node)):
-                        self._replica.send_to_peer(NodeId(node), CHANNEL, message)
+                        self._replica.send_to_peer(NodeId(node), CHANNEL, poll if has_replied else message)
                 if not silent_rounds:
                     break
                 with suppress(TimeoutError):

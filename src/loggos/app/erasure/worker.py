@@ -66,32 +66,32 @@ class ErasureWorker(BaseLogListener):
         if not isinstance(request, Request):
             return
         if request.id not in self._results and request.id not in self._running:
-            if len(self._running) >= STEPS_RUNNING_MAX:
+            if request.step is None or len(self._running) >= STEPS_RUNNING_MAX:
                 return
             self._running.add(request.id)
-            self._env.spawner.spawn(self._run(sender, request), "erase")
+            self._env.spawner.spawn(self._run(sender, request.id, request.step), "erase")
         self._reply(sender, request.id)
 
     def _reply(self, node: NodeId, request: int) -> None:
         self._log.send_to_peer(node, CHANNEL, msgspec.msgpack.encode(Reply(request, self._results.get(request))))
 
-    async def _run(self, sender: NodeId, request: Request) -> None:
+    async def _run(self, sender: NodeId, request: int, step: Step) -> None:
         is_current: asyncio.Future[bool] = self._env.loop.create_future()
         self._log.read_barrier(lambda index: None if is_current.done() else is_current.set_result(index is not None))
         if not await is_current:
             result = StepResult(self._problems("node", ["it cannot reach a majority of the nodes"]))
-        elif isinstance(request.step, WriteTombstones | RemoveValues):
-            result = await self._erase_key(request.step)
+        elif isinstance(step, WriteTombstones | RemoveValues):
+            result = await self._erase_key(step)
         else:
             try:
-                result = await self._erase_file(request.step)
+                result = await self._erase_file(step)
             except (StorageError, OutOfSpaceError, FileNotFoundError) as error:  # the block store outlives these
                 result = StepResult(self._problems("block", [f"its blocks cannot be checked: {error}"]))
-        self._results[request.id] = result
+        self._results[request] = result
         if len(self._results) > RESULTS_KEPT:
             del self._results[next(iter(self._results))]
-        self._running.remove(request.id)
-        self._reply(sender, request.id)
+        self._running.remove(request)
+        self._reply(sender, request)
 
     async def _erase_key(self, step: WriteTombstones | RemoveValues) -> StepResult:
         if isinstance(step, WriteTombstones):
