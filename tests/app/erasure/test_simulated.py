@@ -16,6 +16,7 @@ from loggos.base.limits import STREAMS_JOURNAL_BYTES
 from loggos.base.state_machine import CommandRejectedError
 from loggos.files.erasure import FileEraser
 from loggos.node.log_listeners import BaseLogListener
+from loggos.node.membership.nodes import current_nodes
 from loggos.streams.erasure import KeyEraser
 from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.replicas.partition import ACKS_ALL
@@ -375,6 +376,19 @@ def test_a_slow_repack_is_sent_again_only_to_a_node_that_has_forgotten_it(one):
     one.cluster.nodes["n1"].member.replica.subscribe(CHANNEL, Observer())
     assert erase(one, "erase_file", "/f").is_complete and not on_disks(one)
     assert len(sent) == 2
+
+
+def test_a_node_that_joins_during_the_erasure_of_a_file_is_named(one):
+    node = one.cluster.nodes["n1"]
+    members = node.erasure._context.members
+
+    def join():
+        (first,) = current_nodes(node.config, members)
+        members.nodes.put(first)
+        members.nodes.put(replace(first, node=2, is_voter=False, wants_vote=False))
+
+    erasure = one.run(node.erasure.erase_file("/gone", join), node.env, 300)
+    assert blockers(erasure) == ["node 2 joined during the erasure, and may have copied the data"]
 
 
 def test_a_missing_directory_of_blocks_is_named_and_stops_no_process(one):

@@ -50,6 +50,7 @@ SILENT_ROUNDS_MAX: Final = 15  # requests in a row without a reply, after which 
 STEP_ROUNDS_MAX: Final = 3_600  # an hour
 TOMBSTONE_TRIES: Final = 3  # a partition may be changing its leader
 PARTITIONS_NAMED_MAX: Final = 20
+_NO_LEADER: Final = Remnant("node", "the cluster lost its leader during the erasure")
 
 
 @dataclass(slots=True)
@@ -90,7 +91,7 @@ class ErasureService(NodeService, BaseLogListener):
             ends, held = await self._write_tombstones(run, topic, key)
             await self._ask(run, RemoveValues(topic.id, key, ends))
             if not await self._catch_up():
-                run.remains.append(Remnant("node", "the cluster lost its leader during the erasure"))
+                run.remains.append(_NO_LEADER)
             elif self._replicas(topic) != replicas:  # a node that was done may have copied from one that was not
                 run.remains.append(Remnant("partition", "the topic's replicas changed during the erasure"))
             message = "the key itself stays in any tombstone until delete.retention.ms after the partition's next compaction"
@@ -157,6 +158,7 @@ class ErasureService(NodeService, BaseLogListener):
         A deleted file that a snapshot keeps under another path makes the erasure incomplete, unless `snapshots_checked` is set.
         """
         async with self._begin() as run:
+            nodes = set(run.nodes)
             await self._list_trash(run, path)
             on_start()
             deleted = await self._ask_store(run, DeleteFromTrash(path, is_dry_run=False, snapshots_checked=snapshots_checked))
@@ -165,6 +167,10 @@ class ErasureService(NodeService, BaseLogListener):
             if blocks:
                 await self._ask_store(run, Repack(tuple(blocks)))
             await self._ask(run, DeleteBlocks())
+            if not await self._catch_up():
+                run.remains.append(_NO_LEADER)
+            for node in sorted(set(self._nodes()) - nodes):
+                run.remains.append(Remnant("node", f"node {node} joined during the erasure, and may have copied the data"))
             message = "the file's name and attributes stay in the replicated log until snapshots of the state replace it"
             run.remains.append(Remnant("metadata", message, is_on_nodes=False))
             return self._result(run, deleted=deleted, repacked_blocks=len(blocks))
@@ -196,9 +202,12 @@ class ErasureService(NodeService, BaseLogListener):
             raise CommandRejectedError("another erasure is running: try again when it has ended")
         self._is_busy = True
         try:
-            yield _Run([info.node for info in current_nodes(self._context.config, self._context.members)])
+            yield _Run(self._nodes())
         finally:
             self._is_busy = False
+
+    def _nodes(self) -> list[int]:
+        return [info.node for info in current_nodes(self._context.config, self._context.members)]
 
     async def _catch_up(self) -> bool:
         done: asyncio.Future[bool] = self._context.env.loop.create_future()
