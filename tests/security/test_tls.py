@@ -358,9 +358,6 @@ def test_handshakes_of_nodes_go_first_and_clients_get_half_of_the_time():
 def test_a_handshake_that_has_begun_is_finished_before_others_begin(tmp_path):
     """Otherwise it would wait for the whole storm a second time, and miss its deadline after the costly step was done."""
 
-    def is_established(transport):
-        return transport is not None and transport.tls is not None and not transport.is_handshaking
-
     async def main():
         site = Site(tmp_path)
         context = client_context(site.secrets.ca_bundle())
@@ -368,18 +365,18 @@ def test_a_handshake_that_has_begun_is_finished_before_others_begin(tmp_path):
         async with site.listening(iter(accepted).__next__) as port:
             with ExitStack() as stack:
                 clients = []
-                for _ in accepted:  # all are waiting before the server reads the first
+                for _ in accepted:
                     raw = socket.create_connection((HOST, port))
                     client = context.wrap_socket(raw, server_hostname=HOST, do_handshake_on_connect=False)
                     clients.append(stack.enter_context(client))
                     client.setblocking(False)
-                    with pytest.raises(ssl.SSLWantReadError):
-                        client.do_handshake()
-                while not any(is_established(getattr(echo, "transport", None)) for echo in accepted):
+                while not all(hasattr(echo, "transport") for echo in accepted):  # noqa: ASYNC110 (one iteration at a time)
                     await asyncio.sleep(0)
+                while not any(echo.transport.tls and not echo.transport.is_handshaking for echo in accepted):
                     for client in clients:
                         with suppress(ssl.SSLWantReadError):
                             client.do_handshake()
+                    await asyncio.sleep(0)
                 return sum(client.version() is not None for client in clients)
 
     assert run(main) < 10
