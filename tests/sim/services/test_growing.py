@@ -5,9 +5,12 @@ from collections import Counter
 
 import pytest
 
+from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.console.api.calls import ApiError
+from loggos.console.api import members
+from loggos.console.api.calls import ApiError, Call
 from loggos.console.api.joining import JoinRequest, admit
+from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.security.join_tokens import LIFETIME_MS, IssueToken
 from tests.sim.services.growing import Machine, simulate, until
 
@@ -139,6 +142,25 @@ def test_a_token_replaces_the_node_with_a_last_copy_only_if_it_was_issued_with_c
         progress = await site.progress(3)
         assert not progress.is_draining and not progress.lost_partition_count
         await site.verify()
+
+    simulate(scenario)
+
+
+def test_a_lagging_node_without_a_leader_does_not_report_a_member_as_removed():
+    async def remove(node, record):
+        with pytest.raises(NotReadyError, match="no leader"):
+            await members.remove(Call(node, None, None), members.MemberId(record.node, record.joined))
+
+    async def scenario(site):
+        await site.configure(3)
+        first, second, lagging = site.machines.values()
+        await until(lambda: first.node.member.replica.level == NEWEST_LEVEL, "the members can change")
+        lagging.host.crash()
+        record = await first.call(lambda node: node.membership.add("learner:2185"))
+        first.host.crash()
+        second.host.crash()
+        lagging.start()
+        await lagging.call(lambda node: remove(node, record))
 
     simulate(scenario)
 

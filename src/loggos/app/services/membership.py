@@ -38,6 +38,11 @@ class MembershipService(NodeService):
         """Return the members as the leader sees them, or as this node does if there is no leader."""
         return await self._manager.describe()
 
+    async def current(self) -> list[MemberStatus]:
+        """Return the members as this node sees them once it knows every committed change. Raises NotReadyError."""
+        await self._manager.catch_up()
+        return self.members()
+
     async def add(self, address: str, *, wants_vote: bool = True, node: int = 0) -> MemberRecord:
         """Add a learner with this peer address, and return the cluster id and member list that it must save before it starts.
 

@@ -94,8 +94,12 @@ async def list_members(call: Call, arguments: Arguments) -> list[MemberView]:
 
 
 async def _find(call: Call, member: MemberId) -> MemberStatus | None:
-    statuses = await call.node.membership.describe()
-    return next((status for status in statuses if (status.node, status.joined) == (member.node, member.joined)), None)
+    """Return the member, or None if it has certainly left. Raises NotReadyError if this node may only be lagging."""
+    for list_statuses in (call.node.membership.describe, call.node.membership.current):
+        for status in await list_statuses():
+            if (status.node, status.joined) == (member.node, member.joined):
+                return status
+    return None
 
 
 async def _require(call: Call, member: MemberId) -> MemberStatus:

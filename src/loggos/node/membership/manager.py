@@ -280,12 +280,16 @@ class MembershipManager:
         has_left = lambda: node == self._config.id and self._roster.is_stopping
         await self._request(Remove(node, info.joined), is_done=has_left)
 
-    async def _find(self, node: int) -> NodeInfo:
-        """Return the member that has this id at present. Raises CommandRejectedError if there is none."""
+    async def catch_up(self) -> None:
+        """Wait until this node knows every committed change of members. Raises NotReadyError if no leader confirms that."""
         applied: asyncio.Future[Index | None] = self._replica.env.loop.create_future()
         self._replica.read_barrier(lambda index: None if applied.done() else applied.set_result(index))
         if await applied is None:
             raise NotReadyError("the cluster has no leader: start a majority of its voters")
+
+    async def _find(self, node: int) -> NodeInfo:
+        """Return the member that has this id at present. Raises CommandRejectedError if there is none."""
+        await self.catch_up()
         info = self._roster.nodes.get(NodeId(node))
         if info is None:
             raise CommandRejectedError(f"node {node} is not a member: the members are {', '.join(map(str, self._roster.nodes))}")
