@@ -133,13 +133,14 @@ def test_a_join_that_fails_names_the_cause_and_changes_nothing(site, tmp_path):
 
     records = SecretsRecordStore(files.secrets, 2)
     record = records.read()
+    other = site.token()
     for cluster_id in (record.cluster_id + 1, 0):  # another cluster with the same CA, and one that was never started
         records.write(replace(record, cluster_id=cluster_id))
-        join(site.token())
-        assert records.read() == record
+        with pytest.raises(AdminError, match="is the address of node 2"):
+            join(other)
 
     unused = site.token()
-    assert site.api.call("members/revoke-tokens") == {"revoked": 3}  # with the two that `init` has printed
+    assert site.api.call("members/revoke-tokens") == {"revoked": 4}  # with the two that `init` has printed
     assert "was revoked" in site.machine().refused("join", site.console, unused.text, code=3)
     site.members("remove", "2", "--yes")  # a machine that joined and never started
     assert site.roles() == {1: "voter"}

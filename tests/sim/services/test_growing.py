@@ -165,6 +165,25 @@ def test_a_lagging_node_without_a_leader_does_not_report_a_member_as_removed():
     simulate(scenario)
 
 
+def test_a_plain_token_does_not_take_the_identity_of_a_node_that_is_down():
+    async def join(node, sha256, claim):
+        return await admit(node, node.access.users.join_tokens.table[sha256], JoinRequest("secret", claim, "data:2185", False))
+
+    async def scenario(site):
+        await site.init()
+        first = site.first
+        for sha256 in (b"first", b"second"):
+            await first.call(lambda node, sha256=sha256: node.security.change(IssueToken(sha256, "ca", LIFETIME_MS)))
+        record = await first.call(lambda node: join(node, b"first", "claim"))
+        with pytest.raises(CommandRejectedError, match=r"address of node 2.*members replace 2"):
+            await first.call(lambda node: join(node, b"second", "other"))
+        assert not first.node.access.users.join_tokens.table[b"second"].claim
+        for sha256 in (b"first", b"second"):  # an interrupted join is repeated, also with another token
+            assert await first.call(lambda node, sha256=sha256: join(node, sha256, "claim")) == record
+
+    simulate(scenario)
+
+
 def test_a_cluster_with_fixed_voters_moves_nothing_until_a_node_is_drained():
     async def scenario(site):
         await site.configure(3)

@@ -16,6 +16,7 @@ from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.node.config import is_loopback, parse_address, parse_ip
 from loggos.node.config_keys import with_current_keys
 from loggos.node.membership.messages import MemberStatus
+from loggos.node.membership.planner import address_in_use
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.security.authority import Authority
 from loggos.security.credentials import hash_secret
@@ -161,9 +162,10 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
     """Mark a join token as used by the requesting machine, add that machine to the cluster, and return its member list.
 
     If the token is for replacing a node, the machine takes that node's place. Raises ApiError first if that node cannot be
-    replaced, or if the token has already added a node at another address.
+    replaced, or if the token has already added a node at another address. Raises CommandRejectedError if the address is taken.
     """
-    members = node.membership.members()
+    members = await node.membership.current()
+    claim = hash_secret(request.claim.encode())
     if token.replaces:
         current = next((member for member in members if member.node == token.replaces), None)
         is_successor = current is not None and current.address == token.address
@@ -178,10 +180,24 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
         if added is not None:
             hint = f"use that address, or run `loggos members remove {added.node}`"
             raise ApiError(f"this join token has already added node {added.node} at {added.address}: {hint}", 409)
-    await node.security.change(ClaimToken(token.sha256, hash_secret(request.claim.encode()), request.address))
+        _check_address_free(node, members, claim, request.address)
+    await node.security.change(ClaimToken(token.sha256, claim, request.address))
     if token.replaces:
         return await node.membership.replace(token.replaces, request.address, accepts_loss=token.accepts_loss)
     return await node.membership.add(request.address, wants_vote=request.wants_vote)
+
+
+def _check_address_free(node: Node, members: list[MemberStatus], claim: bytes, address: str) -> None:
+    """Raise CommandRejectedError if a member has this address, unless the machine with this `claim` has added that member.
+
+    The leader takes a request for the address of a learner that is down for a repeat. The machine would get that node's
+    identity without its data, and with no check for last copies (safety rule 42).
+    """
+    holder = next((member for member in members if parse_address(member.address) == parse_address(address)), None)
+    tokens = [token for token in node.access.users.join_tokens.table if not token.replaces]
+    is_repeat = any((token.claim, token.address) == (claim, address) for token in tokens)
+    if holder is not None and not is_repeat:
+        raise address_in_use(holder.info)
 
 
 async def check_replaceable(node: Node, member: MemberStatus, *, accepts_loss: bool) -> None:

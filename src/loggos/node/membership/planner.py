@@ -79,7 +79,7 @@ class Planner:
             is_same = change.node in (0, holder.node) and holder.wants_vote == change.wants_vote
             if is_same and not holder.is_voter and not self._view.is_connected(NodeId(holder.node)):
                 return self._present
-            raise _address_in_use(holder)
+            raise address_in_use(holder)
         node = change.node or self._free_id()
         if not 0 < node <= NODE_ID_MAX:
             raise CommandRejectedError(f"there can be no node {node}: ids are from 1 to {NODE_ID_MAX}")
@@ -103,7 +103,7 @@ class Planner:
         if info is None or info.joined != change.joined:
             raise CommandRejectedError(f"node {change.node} was removed or replaced meanwhile: see `loggos members ls`")
         if holder not in (None, info):
-            raise _address_in_use(holder or info)
+            raise address_in_use(holder or info)
         if self._view.is_connected(NodeId(info.node)):
             raise TemporaryRefusalError(f"node {info.node} is running at {info.address}: check the id, or stop that node first")
         self._check_majority(info.node, self._present.voters)  # only they can admit the successor
@@ -171,7 +171,8 @@ def check_peer_address(address: str) -> None:
         raise CommandRejectedError(f"the other nodes cannot reach {address}: give an address of that machine")
 
 
-def _address_in_use(holder: NodeInfo) -> CommandRejectedError:
+def address_in_use(holder: NodeInfo) -> CommandRejectedError:
+    """Return the error for a machine that wants to join at the address of the member `holder`."""
     hint = f"use another address, or `loggos members replace {holder.node}` if that node has lost its data and secrets"
     return CommandRejectedError(f"{holder.address} is the address of node {holder.node}: {hint}")
 
