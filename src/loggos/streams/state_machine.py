@@ -26,7 +26,7 @@ from loggos.streams.groups.commands import Groups
 from loggos.streams.quotas.commands import Quotas
 from loggos.streams.topics.changes import TopicChanges
 from loggos.streams.topics.commands import DropTopic, Topics
-from loggos.streams.topics.node_removal import abandon_last_copies, drop_from_isrs, drop_node, restart_abandoned
+from loggos.streams.topics.node_removal import RestartAbandoned, abandon_last_copies, drop_from_isrs, drop_node, restart_abandoned
 from loggos.streams.transactions.commands import Transactions
 
 STREAMS = 3  # the id of the state machine
@@ -59,6 +59,7 @@ class StreamsMachine(TableStateMachine):
         rules: dict[type[Command], CommandHandler] = {**self.topics.rules, **TopicChanges(self.topics).rules, **self.groups.rules}
         rules.update(self.transactions.rules)
         rules[DropTopic] = self._drop_topic
+        rules[RestartAbandoned] = self._restart_abandoned
         self.quotas = Quotas()
         rules.update(self.quotas.rules)
         tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.broker_settings)
@@ -68,6 +69,9 @@ class StreamsMachine(TableStateMachine):
         dropped = self.topics.rules[DropTopic](command, index, stamps)
         self.transactions.topic_dropped(command.id, stamps)
         return dropped
+
+    def _restart_abandoned(self, command: RestartAbandoned, index: Index, stamps: Stamps) -> int:
+        return restart_abandoned(self.topics, command.brokers)
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         """Apply an event of another state machine about a broker's registration, a removed or replaced node, or a lock.
@@ -83,9 +87,4 @@ class StreamsMachine(TableStateMachine):
         if isinstance(event, NodeDataAbandoned):
             abandon_last_copies(self.topics, event.node)
             return True
-        had_brokers = len(self.topics.brokers) > 0
-        if not self.topics.handle_event(event):
-            return self.transactions.handle_event(event, stamps)
-        if not had_brokers:  # the first one has become live
-            restart_abandoned(self.topics)
-        return True
+        return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

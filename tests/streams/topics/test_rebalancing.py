@@ -301,6 +301,23 @@ def test_a_last_copy_that_is_given_up_while_no_broker_is_live_continues_on_the_f
         assert not cluster.topics.has_leader(cluster.row("kept"))
 
 
+def test_a_partition_that_is_given_up_continues_on_no_node_that_is_draining_or_only_stores_files():
+    for is_broker_live in (True, False):
+        cluster = Cluster("", "", "")
+        cluster.join(protocol="blocks")
+        cluster.create("lost", assignment=((2,),))
+        cluster.create("kept", assignment=((3,),))
+        cluster.drain(1)
+        for node in (2,) if is_broker_live else (1, 2, 3, 4):
+            cluster.stop(node)
+        cluster.replace(2, accepts_loss=True)
+        for node in () if is_broker_live else (4, 1, 3):
+            cluster.plan()
+            cluster.start(node)
+        cluster.plan()
+        assert (cluster.row("lost").leader, cluster.row("lost").replicas) == (3, (3,))
+
+
 def test_a_replaced_node_does_not_count_as_a_copy_before_its_successor_has_started():
     cluster = Cluster("", "", "")
     cluster.create("t", assignment=((2, 3),))

@@ -7,14 +7,22 @@ node had the last in-sync replica stays offline, as it does while that node is d
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.base.state_machine import Command
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.table_rows import PartitionRow, Replica
 
 _ABANDONED: Final = -1  # in place of the directory id of a last copy that was given up; no broker has this id
+
+
+class RestartAbandoned(Command, frozen=True, tag=17):
+    """Log command that restarts the partitions whose last copy was given up. `brokers` are those that may receive replicas."""
+
+    brokers: tuple[int, ...]
 
 
 def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:
@@ -60,21 +68,26 @@ def drop_from_isrs(topics: Topics, node: int) -> None:
 
 
 def abandon_last_copies(topics: Topics, node: int) -> None:
-    """Continue on other brokers, with data loss, the partitions of which a removed or replaced node had the last copy.
+    """Mark for `RestartAbandoned` the partitions of which a removed or replaced node had the last copy.
 
-    If no broker is live, they are marked for `restart_abandoned`.
+    The rebalancer proposes that command, because this state machine does not know which nodes may receive replicas.
     """
     for partition in [each for each in topics.partitions if is_last_copy(topics, each, node)]:
-        if len(topics.brokers):
-            topics.partitions.put(_restarted(topics, _without(partition, node)))
-        else:
-            topics.partitions.put(replace(partition, isr=(Replica(node, _ABANDONED),), epoch=partition.epoch + 1))
+        topics.partitions.put(replace(partition, isr=(Replica(node, _ABANDONED),), epoch=partition.epoch + 1))
 
 
-def restart_abandoned(topics: Topics) -> None:
-    """Continue, with data loss, the partitions whose last copy was given up while no broker was live. One must be live."""
-    for partition in [each for each in topics.partitions if each.isr and each.isr[0].directory == _ABANDONED]:
-        topics.partitions.put(_restarted(topics, _without(partition, partition.isr[0].node)))
+def is_abandoned(partition: PartitionRow) -> bool:
+    """Return whether the partition's last copy was given up, and it has not been restarted yet."""
+    return bool(partition.isr) and partition.isr[0].directory == _ABANDONED
+
+
+def restart_abandoned(topics: Topics, brokers: Sequence[int]) -> int:
+    """Continue, with data loss, the partitions whose last copy was given up, if one of `brokers` is live. Return how many."""
+    live = [node for node in brokers if node in topics.brokers]
+    abandoned = list(filter(is_abandoned, topics.partitions)) if live else []
+    for partition in abandoned:
+        topics.partitions.put(_restarted(topics, _without(partition, partition.isr[0].node), live))
+    return len(abandoned)
 
 
 def _without(partition: PartitionRow, node: int) -> PartitionRow:
@@ -102,14 +115,14 @@ def _without(partition: PartitionRow, node: int) -> PartitionRow:
     return changed.with_factor(partition.replication_factor)
 
 
-def _restarted(topics: Topics, partition: PartitionRow) -> PartitionRow:
+def _restarted(topics: Topics, partition: PartitionRow, brokers: Sequence[int]) -> PartitionRow:
     """Return the metadata that brings a partition back online, with data loss, after its last in-sync replica was removed.
 
-    A live out-of-sync replica becomes the leader. If there is none, the broker that leads the fewest partitions does, with an
-    empty log.
+    A live out-of-sync replica becomes the leader. If there is none, the one of `brokers` that leads the fewest partitions does,
+    with an empty log.
     """
     live = [node for node in partition.replicas if node in topics.brokers]
-    leader = live[0] if live else min(topics.brokers.keys(), key=lambda node: (topics.led_by.count(node), node))
+    leader = live[0] if live else min(brokers, key=lambda node: (topics.led_by.count(node), node))
     replicas = tuple(dict.fromkeys((leader, *partition.assigned)))
     changed = replace(partition, replicas=replicas, adding=(), removing=())
     return topics.with_leader(changed, leader, []).with_factor(partition.replication_factor)

@@ -22,6 +22,7 @@ from loggos.base.limits import PARTITION_MOVES_MAX, REBALANCE_PARTITIONS_PER_MS,
 from loggos.base.state_machine import Command
 from loggos.streams.topics.changes import MovePartition
 from loggos.streams.topics.commands import Topics
+from loggos.streams.topics.node_removal import RestartAbandoned, is_abandoned
 from loggos.streams.topics.placement import crowding
 from loggos.streams.topics.table_rows import PartitionRow
 
@@ -53,12 +54,14 @@ class MovePlan:
         self._load = Counter([node for row in topics.partitions for node in row.assigned])
         self._leads = Counter([row.replicas[0] for row in topics.partitions])
 
-    def moves(self) -> list[MovePartition]:
+    def moves(self) -> Sequence[Command]:
         """Return the partition reassignments to start next, so that at most PARTITION_MOVES_MAX partitions are being copied.
 
         Those that replace missing or departing replicas come first. Others, which balance the brokers, are returned only if there
-        are none of those and all brokers are up.
+        are none of those and all brokers are up. Partitions whose last copy was given up are restarted before any move.
         """
+        if self._live and any(map(is_abandoned, self._topics.partitions)):
+            return [RestartAbandoned(tuple(self._live))]
         moving = [row for row in self._topics.partitions if row.is_reassigning]
         resting = [row for row in self._topics.partitions if not row.is_reassigning]
         # A move that waits for a broker to return must not hold up the others.
