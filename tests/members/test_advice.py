@@ -5,12 +5,15 @@ import pytest
 from loggos.cli.members_client import removal_obstacle, voter_warnings, with_addresses
 from loggos.security.profile import Profile
 
-ROLES = {"v": "voter", "l": "learner", "d": "data"}
+ROLES = {"v": "voter", "l": "learner", "d": "data", "x": "learner"}
 
 
 def cluster(letters):
-    """One letter per node: its role, in upper case if it is running."""
-    return [{"node": node, "role": ROLES[each.lower()], "is_connected": each.isupper()} for node, each in enumerate(letters, 1)]
+    """One letter per node: its role, in upper case if it is running. X is a draining learner."""
+    return [
+        {"node": node, "role": ROLES[each.lower()], "is_connected": each.isupper(), "is_draining": each == "X"}
+        for node, each in enumerate(letters, 1)
+    ]
 
 
 @pytest.mark.parametrize(
@@ -31,6 +34,8 @@ def test_the_first_node_may_leave_only_if_a_majority_remains(letters, obstacle):
         ("VVL", ""),
         ("VVVVv", ""),
         ("VVD", "two voters tolerate no failure"),
+        ("VX", ""),
+        ("VVX", "two voters tolerate no failure"),
         ("VVl", "two voters tolerate no failure"),
         ("VVv", "only 2 of 3 voters are running"),
         ("VL", "node 2 becomes a voter once another machine joins"),

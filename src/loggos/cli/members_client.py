@@ -85,7 +85,7 @@ def removal_obstacle(members: Sequence[Member], leaving: Member) -> str:
 def voter_warnings(members: Sequence[Member]) -> list[str]:
     """Return warnings for the operator if one more failure would stop the cluster, or a node is waiting to become a voter."""
     voters = [each for each in members if each["role"] == "voter"]
-    learners = [each for each in members if each["role"] == "learner"]
+    learners = [each for each in members if each["role"] == "learner" and not each["is_draining"]]
     running = sum(each["is_connected"] for each in voters)
     warnings = []
     if len(voters) == 2 and not any(each["is_connected"] for each in learners):

@@ -13,6 +13,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.consensus.types import Role
 from loggos.node.config import SecurityConfig
 from loggos.node.membership.saved_members import NodeRemovedError
+from loggos.node.registrations.state_machine import MEMBERS, CancelDrain, Drain, StartDrain
 from loggos.node.state_machine_registry import StateMachineRegistry
 from tests.node.kit import until
 from tests.node.membership.kit import Machine, Site, simulate
@@ -63,6 +64,23 @@ def test_data_nodes_never_vote_and_an_eighth_voter_waits_for_a_seat() -> None:
         listed = await data.call(data.manager.describe)
         assert [(each.node, each.wants_vote) for each in listed if not each.is_voter] == [(8, False), (10, True)]
         assert all(each.is_connected for each in listed) and None not in [each.is_caught_up for each in listed]
+
+    simulate(scenario)
+
+
+def test_a_learner_is_not_promoted_while_it_is_draining() -> None:
+    async def scenario(site: Site) -> None:
+        async def propose(command: StartDrain | CancelDrain) -> None:
+            first.replica.propose(MEMBERS, command.encoded())
+
+        first = await site.init()
+        second = await site.join(first)
+        await first.call(lambda: propose(StartDrain(Drain(2))))
+        third = await site.join(first)
+        await asyncio.sleep(1)
+        assert first.voters == [1]
+        await first.call(lambda: propose(CancelDrain(2)))
+        await site.until_voters([first, second, third], [1, 2, 3])
 
     simulate(scenario)
 

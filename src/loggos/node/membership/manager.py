@@ -34,7 +34,7 @@ from loggos.node.membership.nodes import MembershipDetails, configured_nodes, de
 from loggos.node.membership.peer_admission import Roster
 from loggos.node.membership.planner import Planner, TemporaryRefusalError
 from loggos.node.membership.saved_members import MemberRecord
-from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, NodeInfo
+from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, MembersStateMachine, NodeInfo
 from loggos.node.replica import Replica
 from loggos.node.wire import FrameType, frame
 
@@ -130,6 +130,11 @@ class MembershipManager:
     def is_caught_up(self, node: NodeId) -> bool:
         """Return whether the member is connected, answers this leader, and holds nearly the whole log."""
         return self.is_connected(node) and self._replica.engine.is_caught_up(node)
+
+    def is_draining(self, node: NodeId) -> bool:
+        """Return whether an operator is moving all data off the member, which usually precedes its removal."""
+        members = self._replica.registry.machines.get(MEMBERS)
+        return isinstance(members, MembersStateMachine) and members.drain_of(node) is not None
 
     def can_rely_on(self, voters: list[NodeId]) -> bool:
         """Return whether a majority of `voters` are connected to this leader, are caught up with its log, and lost no data."""

@@ -36,6 +36,9 @@ class LeaderView(Protocol):
     def is_caught_up(self, node: NodeId) -> bool:
         """Return whether the member is connected, answers the leader, and holds nearly the whole log."""
 
+    def is_draining(self, node: NodeId) -> bool:
+        """Return whether an operator is moving all data off the member, which usually precedes its removal."""
+
     def can_rely_on(self, voters: list[NodeId]) -> bool:
         """Return whether a majority of `voters` are connected to the leader, are caught up with its log, and lost no data."""
 
@@ -141,12 +144,13 @@ class Planner:
     def promote(self) -> MembershipDetails:
         """Return the member list with one learner promoted to voter, or unchanged if none should be.
 
-        A learner qualifies if it wants to vote and has caught up with the log. To keep the number of voters odd, two must qualify
-        if it is odd already; a later call promotes the second.
+        A learner qualifies if it wants to vote, is not draining, and has caught up with the log. To keep the number of voters
+        odd, two must qualify if it is odd already; a later call promotes the second.
         """
         voters = self._present.voters
         waiting = [info for info in self._present.nodes if info.wants_vote and not info.is_voter]
-        ready = [info for info in waiting if self._view.is_caught_up(NodeId(info.node))]
+        staying = [info for info in waiting if not self._view.is_draining(NodeId(info.node))]
+        ready = [info for info in staying if self._view.is_caught_up(NodeId(info.node))]
         needed = 2 if len(voters) % 2 else 1
         if len(ready) < needed or len(voters) + needed > VOTERS_MAX:
             return self._present
