@@ -71,9 +71,10 @@ def test_a_drain_is_complete_when_the_remaining_nodes_have_all_the_replicas_they
     assert not before.can_remove and not before.blockers
     blocks.all.put(Block(2, 512, 1, (3, 1), 100, is_sealed=True))
     assert progress(blocks, 3, reduces_replication=True).can_remove
-    blocks.all.put(Block(3, 512, 1, (3,), lease=1))
-    assert not progress(blocks, 3, reduces_replication=True).can_remove, "an upload is still writing to the node"
-    assert "an upload is writing to node 3" in progress(blocks, 3, reduces_replication=True).blockers[0]
+    for open_block in (Block(3, 512, 1, (3,), lease=1), Block(3, 512, 3, (1, 2, 3), 100, lease=1)):
+        blocks.all.put(open_block)
+        found = progress(blocks, 3, reduces_replication=True)
+        assert not found.can_remove and "an upload is writing to node 3" in "".join(found.blockers)
 
 
 def test_a_node_holds_a_block_that_it_need_not_hand_over():

@@ -202,10 +202,9 @@ class DrainSurvey:
             self._explain_block(block)
 
     def _explain_block(self, block: Block) -> None:
-        if not block.is_sealed and not block.length:
+        if not block.is_sealed:
             self._block("upload", f"an upload is writing to node {self._node}: wait for it to end, or stop its client")
-            return
-        if any(store.accepts_replicas and store.node not in block.holders for store in self._other_stores):
+        if not block.length or any(store.accepts_replicas and store.node not in block.holders for store in self._other_stores):
             return
         for store in self._other_stores:
             if not store.is_live:
