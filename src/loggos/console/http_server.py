@@ -8,6 +8,7 @@ request. A page is a function from a request to a response.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol, cast
 
@@ -18,6 +19,9 @@ from loggos.base.limits import CONSOLE_BODY_BYTES_MAX, CONSOLE_CONNECTIONS_MAX, 
 from loggos.node.origin_check import OriginCheck
 from loggos.security.access import Client, client_of
 
+logger = logging.getLogger(__name__)
+
+_LOGGED_PATH_CHARS = 200
 _TEXT = "text/plain; charset=utf-8"
 _BROWSER_HEADERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
 
@@ -94,7 +98,7 @@ class _Connection(asyncio.Protocol):
             while not self._is_answering and (event := self._http.next_event()) not in (h11.NEED_DATA, h11.PAUSED):
                 self._on_event(event)
         except h11.RemoteProtocolError as error:
-            self._refuse(error)
+            self._refuse(error.error_status_hint or 400, str(error))
 
     def _on_event(self, event: object) -> None:
         if isinstance(event, h11.Request):
@@ -131,7 +135,11 @@ class _Connection(asyncio.Protocol):
             self._respond(request, self._console.read_page(request))
 
     async def _respond_later(self, gate: Gate, request: ConsoleRequest) -> None:
-        self._respond(request, await gate.respond(request, self._console.read_page, self._admit))
+        try:
+            self._respond(request, await gate.respond(request, self._console.read_page, self._admit))
+        except Exception as error:  # a task that raises would stop the node
+            logger.exception("console request failed", {"path": request.path[:_LOGGED_PATH_CHARS], "client": request.client.host})
+            self._refuse(500, f"internal error ({type(error).__name__}): see node.log, and check whether a change was made")
 
     def _admit(self) -> None:
         """Exempt the connection from the deadline and from eviction, because an administrator's call may take long."""
@@ -161,10 +169,10 @@ class _Connection(asyncio.Protocol):
         rest = (self._http.send(h11.Data(data=body)) or b"") if with_body else b""
         self._close(head + rest)
 
-    def _refuse(self, error: h11.RemoteProtocolError) -> None:
+    def _refuse(self, status: int, reason: str) -> None:
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             is_head = self._request is not None and self._request.method == b"HEAD"  # h11 raises if its response has a body
-            self._send(error.error_status_hint or 400, _TEXT, f"{error}\n".encode(), with_body=not is_head)
+            self._send(status, _TEXT, f"{reason}\n".encode(), with_body=not is_head)
         else:
             self._close(b"")
 

@@ -103,6 +103,9 @@ class BackupSource(BaseLogListener):
             buffers = frame(FrameType.DONE, *await self._read(request))
         except (NotReadyError, StorageError) as error:
             buffers = frame(FrameType.FAILED, str(error).encode())
+        except Exception as error:  # a task that raises would stop the process, and again when the client retries
+            logger.exception("backup read failed", {"backup": request.backup})
+            buffers = frame(FrameType.FAILED, f"internal error ({type(error).__name__}): see its data/process.log".encode())
         if not transport.is_closing():
             transport.writelines(buffers)
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import traceback
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +26,7 @@ from loggos.app.erasure.messages import (
     WriteTombstones,
     decode,
 )
-from loggos.base.errors import OutOfSpaceError, StorageError
+from loggos.base.errors import InternalError, OutOfSpaceError, StorageError
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment, Log
 from loggos.files.errors import FilesError
@@ -35,6 +37,8 @@ from loggos.storage.identity import quarantine_directories
 if TYPE_CHECKING:  # the control process does not need these modules
     from loggos.files.erasure import FileEraser
     from loggos.streams.erasure import KeyEraser
+
+logger = logging.getLogger(__name__)
 
 STEPS_RUNNING_MAX: Final = 8  # further requests get no reply, so their erasures report this node
 RESULTS_KEPT: Final = 32  # for a request that is repeated because its reply was lost
@@ -76,22 +80,32 @@ class ErasureWorker(BaseLogListener):
         self._log.send_to_peer(node, CHANNEL, msgspec.msgpack.encode(Reply(request, self._results.get(request))))
 
     async def _run(self, sender: NodeId, request: int, step: Step) -> None:
-        is_current: asyncio.Future[bool] = self._env.loop.create_future()
-        self._log.read_barrier(lambda index: None if is_current.done() else is_current.set_result(index is not None))
-        if not await is_current:
-            result = StepResult(self._problems("node", ["it cannot reach a majority of the nodes"]))
-        elif isinstance(step, WriteTombstones | RemoveValues):
-            result = await self._erase_key(step)
-        else:
-            try:
-                result = await self._erase_file(step)
-            except (StorageError, OutOfSpaceError, FileNotFoundError) as error:  # the block store outlives these
-                result = StepResult(self._problems("block", [f"its blocks cannot be checked: {error}"]))
+        try:
+            result = await self._carry_out(step)
+        except InternalError:
+            raise
+        except Exception as error:  # a task that raises would stop the process, and again when the request is resent
+            kind = type(error).__name__  # the error's text may hold the key
+            origin = traceback.extract_tb(error.__traceback__)[-1]
+            logger.error("erasure step failed", {"error": kind, "at": f"{origin.filename}:{origin.lineno}"})
+            result = StepResult(self._problems("node", [f"internal error ({kind}): see its logs"]))
         self._results[request] = result
         if len(self._results) > RESULTS_KEPT:
             del self._results[next(iter(self._results))]
         self._running.remove(request)
         self._reply(sender, request)
+
+    async def _carry_out(self, step: Step) -> StepResult:
+        is_current: asyncio.Future[bool] = self._env.loop.create_future()
+        self._log.read_barrier(lambda index: None if is_current.done() else is_current.set_result(index is not None))
+        if not await is_current:
+            return StepResult(self._problems("node", ["it cannot reach a majority of the nodes"]))
+        if isinstance(step, WriteTombstones | RemoveValues):
+            return await self._erase_key(step)
+        try:
+            return await self._erase_file(step)
+        except (StorageError, OutOfSpaceError, FileNotFoundError) as error:  # the block store outlives these
+            return StepResult(self._problems("block", [f"its blocks cannot be checked: {error}"]))
 
     async def _erase_key(self, step: WriteTombstones | RemoveValues) -> StepResult:
         if isinstance(step, WriteTombstones):

@@ -12,6 +12,7 @@ See docs/internals/safety-rules.md, rules 34 and 36 to 38.
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 from loggos.base.errors import NotReadyError
@@ -45,6 +46,8 @@ from loggos.coordination.zookeeper.states import CLOSED, ENDING, LIVE
 from loggos.security.access import SIGN_IN_DEADLINE_MS, AccessControl, Client, SignInError, TrackedConnection, client_of
 from loggos.security.grants import NO_RIGHTS, Operation, Principal, ResourceType
 from loggos.security.state_machine import NODE_USER
+
+logger = logging.getLogger(__name__)
 
 PROTOCOL: Final = "zookeeper"
 # Not an opcode of the protocol. It marks a reply that is already decided, and only waits for the replies to earlier requests.
@@ -205,6 +208,13 @@ class SecuredConnection(ZooKeeperConnection):
         return ""
 
     async def _fail_slowly(self, xid: int, credentials: Credentials) -> None:
+        try:
+            await self._repeat_sign_in(xid, credentials)
+        except Exception:  # a task that raises would stop the node
+            logger.exception("ZooKeeper sign-in failed unexpectedly", {"client": self.client.host})
+            self.close("an internal error occurred during the sign-in", abort=True)
+
+    async def _repeat_sign_in(self, xid: int, credentials: Credentials) -> None:
         try:
             await self.access.sign_in(*credentials, self.client)
         except SignInError as error:

@@ -8,6 +8,7 @@ independent of the file system.
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -17,10 +18,12 @@ from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple, cast
 
-from loggos.base.errors import ClientError, FrameError
+from loggos.base.errors import ClientError, FrameError, InternalError
 from loggos.base.interfaces import Buffer, Environment
 from loggos.files.context import resolve_future
 from loggos.files.limits import HTTP_CHUNKS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PARSE_CACHE_SIZE, HTTP_READ_AHEAD_BYTES
+
+logger = logging.getLogger(__name__)
 
 OCTETS: Final = "application/octet-stream"
 _LINE: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])")
@@ -340,6 +343,11 @@ class HttpConnection(asyncio.Protocol):
         except ClientDisconnected:
             pass
         except ClientError:
+            self.transport.abort()
+        except InternalError:
+            raise
+        except Exception:  # A task that raises would stop the process. Part of the response may have been sent.
+            logger.exception("WebHDFS response failed", {"client": self.peer})
             self.transport.abort()
         self.waits_since_s = self._loop.time()  # The client has yet to read the buffered data.
         self.transport.close()

@@ -66,8 +66,14 @@ class SecureKafkaServer(KafkaServer):
         connection = cast(SecureConnection, request.connection)
         if connection.caller is None:
             if isinstance(request, RawToken):
-                self._spawner.spawn(sasl.answer_raw_token(request), "SaslAuthenticate")
+                self._spawner.spawn(self._answer_raw_token(request), "SaslAuthenticate")
                 return
             if not connection.accepts(request.key):
                 raise FrameError(f"API {request.key} needs a client that has signed in")
         super().dispatch(request)
+
+    async def _answer_raw_token(self, request: RawToken) -> None:
+        try:
+            await sasl.answer_raw_token(request)
+        except Exception as error:  # a task that raises would stop the process
+            self._fail(self._served[request.key], request, error)
