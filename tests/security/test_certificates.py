@@ -7,6 +7,9 @@ import time
 from contextlib import suppress
 
 import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ed25519
+from msgspec.structs import replace
 
 from loggos.app.access import certificate_hosts
 from loggos.base.errors import ConfigError
@@ -149,3 +152,25 @@ def test_an_operators_ca_that_no_profile_could_load_is_refused(company, tmp_path
     for damaged in (ssl.PEM_cert_to_DER_cert(company.certificate), "".join(lines[:3] + lines[4:]).encode()):
         with pytest.raises(ConfigError, match="cannot use the CA"):
             operator_certificate(tmp_path, damaged)
+
+
+def test_a_running_node_keeps_its_certificate_if_the_stored_cas_become_unusable(secrets):
+    node = Node(secrets)
+    (good,) = secrets.authorities()
+    lines = good.certificate.splitlines(keepends=True)
+    formats = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    keys = [
+        ed25519.Ed25519PrivateKey.generate().private_bytes(*formats, protection).decode()
+        for protection in (serialization.NoEncryption(), serialization.BestAvailableEncryption(b"passphrase"))
+    ]
+    truncated = replace(good, certificate="".join(lines[:3] + lines[4:]))
+    for unusable in ([good, truncated], *([replace(good, key=key)] for key in keys)):
+        secrets.write_authorities(unusable)
+        assert node.all.trusted() == (good,) and node.serve_client()
+
+
+def test_a_secrets_directory_that_cannot_be_searched_raises_the_error_that_nodes_handle(tmp_path):
+    secrets = SecretsDirectory(tmp_path / ("x" * 300))  # fails as missing permissions do, and also for root
+    for use in (secrets.exists, secrets.is_enforced, secrets.set_enforced, secrets.authorities, secrets.check_writable):
+        with pytest.raises(ConfigError, match=r"cannot (read|write)"):
+            use()

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -48,10 +49,15 @@ def issue_certificate(authority: Authority, node: int, hosts: Iterable[str], now
     """Return a fresh private key and its certificate as PEM, valid for these host names and IP addresses.
 
     A node presents it as a server and as a client. Only nodes get certificates, so any certificate of the CA identifies a node.
+    Raises ValueError if the CA's certificate or key is not usable.
     """
-    issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
-    issuer_key = serialization.load_pem_private_key(authority.key.encode(), password=None)
-    assert isinstance(issuer_key, ec.EllipticCurvePrivateKey)
+    try:
+        issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
+        issuer_key = serialization.load_pem_private_key(authority.key.encode(), password=None)
+    except (TypeError, UnsupportedAlgorithm, x509.InvalidVersion) as error:  # TypeError means that the key has a passphrase
+        raise ValueError(str(error)) from None
+    if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
+        raise ValueError("the CA's key is not an ECDSA key")
     key = ec.generate_private_key(ec.SECP256R1())
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     now = datetime.fromtimestamp(now_s, UTC)

@@ -43,7 +43,7 @@ class SecretsDirectory:
 
     def exists(self) -> bool:
         """Return whether the directory holds a CA."""
-        return (self.path / AUTHORITIES).exists()
+        return self._has(AUTHORITIES)
 
     def create(self, cluster: str, now_s: float) -> None:
         """Create the directory with a fresh CA for the named cluster. `now_s` is the time in seconds since 1970."""
@@ -90,7 +90,7 @@ class SecretsDirectory:
 
     def is_enforced(self) -> bool:
         """Return whether a marker file in this directory makes the node require TLS and authentication on every connection."""
-        return (self.path / ENFORCED).exists()
+        return self._has(ENFORCED)
 
     def set_enforced(self) -> None:
         """Write the marker file that makes this node require TLS and authentication on every connection, permanently."""
@@ -109,3 +109,9 @@ class SecretsDirectory:
             write_private(self.path / name, data)
         except OSError as error:
             raise ConfigError(f"cannot write {self.path / name}: {error.strerror}: {_WRITE_HINT}") from None
+
+    def _has(self, name: str) -> bool:
+        try:
+            return (self.path / name).exists()
+        except OSError as error:  # for example, the directory may not be searched
+            raise ConfigError(f"cannot read {self.path}: {error.strerror}: check its owner and its disk") from None

@@ -172,13 +172,14 @@ class NodeContexts:
             with _temporary_file(pem, self._secrets.path) as path:  # `ssl` loads keys only from files
                 for context in contexts:
                     context.load_cert_chain(path)
+            for context in (contexts.for_nodes, contexts.to_nodes):
+                context.load_verify_locations(cadata="".join(authority.certificate for authority in authorities))
         except (OSError, ValueError) as error:
             raise ConfigError(f"cannot issue a certificate from {self._secrets.path}: {error}") from None
         for context in (contexts.for_nodes, contexts.to_nodes):
             context.check_hostname = False  # all nodes are trusted alike, and may change their addresses
             context.verify_mode = ssl.CERT_REQUIRED
             context.verify_flags |= NO_CHECK_TIME  # a wrong clock must not split the cluster (safety rule 35)
-            context.load_verify_locations(cadata="".join(authority.certificate for authority in authorities))
         has_distrusted = any(authority not in authorities for authority in self._authorities)
         self._contexts = contexts
         self._authorities = authorities
