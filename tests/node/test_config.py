@@ -280,4 +280,8 @@ def test_addresses() -> None:
     assert from_dict(changed(coordination={"tick_ms": 107_374_182})).coordination.tick_ms * 20 < 2**31
     assert parse_address("127.0.0.1:1") == ("127.0.0.1", 1)
     assert parse_address("[::1]:65535") == ("::1", 65535)
+    assert parse_address("[fe80::1%eth0.5]:1") == ("fe80::1%eth0.5", 1)
+    for zone in ("a..b", "x" * 64, "é" * 64):  # dialling these can raise UnicodeError, which would stop every node
+        with pytest.raises(ConfigError, match="not host:port"):
+            parse_address(f"[fe80::1%{zone}]:1")
     check(from_dict(GOOD))

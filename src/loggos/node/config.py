@@ -179,6 +179,11 @@ def parse_address(text: str) -> tuple[str, int]:
 
 def is_host(text: str) -> bool:
     """Return whether `text` is an IP address or a valid host name."""
+    if "%" in text:  # `ipaddress` accepts any IPv6 zone, but connecting raises UnicodeError for one that IDNA cannot encode
+        try:
+            text.encode("idna")
+        except UnicodeError:
+            return False
     return parse_ip(text) is not None or _NAME.fullmatch(text) is not None
 
 
