@@ -6,6 +6,7 @@ import dataclasses
 import pytest
 from msgspec.structs import replace
 
+from loggos.app.access import NodeTls
 from loggos.app.build import Components
 from loggos.base.errors import ConfigError
 from loggos.console.authorization import API_PATH, JSON, Gateway
@@ -16,6 +17,7 @@ from loggos.security.access import Client
 from loggos.security.basic_auth import format_basic
 from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant, Operation, ResourceType
+from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import AddUser, ChangeGrants, Enforce, RemoveUser, UsersStateMachine
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.cluster import SimCluster
@@ -136,6 +138,23 @@ def test_a_node_without_a_leader_does_not_hold_the_call_of_a_removed_administrat
         await asyncio.sleep(0.1)
         cluster.env.network.heal()
         assert await erasure == 503  # 409, for the missing topic, would mean that the erasure had begun
+
+    assert run_cluster(3, scenario) == []
+
+
+def test_a_node_that_is_behind_does_not_judge_a_join_token(tmp_path):
+    secrets = SecretsDirectory(tmp_path)
+    secrets.create("test", 1_800_000_000)
+
+    async def scenario(cluster):
+        cluster.nodes["n3"].security.tls = NodeTls(secrets, None, None)
+        await until(lambda: cluster.nodes["n3"].is_serving)
+        request = b'{"secret": "unknown", "claim": "c", "address": "n4:1"}'
+        assert await cluster.status_of("n3", "", "members/probe", request) == 401
+        for name in ("n1", "n2"):
+            cluster.env.network.cut(name, "n3")
+        assert cluster.nodes["n3"].is_serving
+        assert await cluster.status_of("n3", "", "members/probe", request) == 503  # it may have been issued or revoked meanwhile
 
     assert run_cluster(3, scenario) == []
 

@@ -81,7 +81,8 @@ async def _valid_token(call: Call, request: JoinRequest) -> IssuedToken:
     signer = secrets_of(node).authorities()[0].fingerprint
     if not node.is_serving:
         raise NotReadyError("the cluster has no leader: start a majority of its nodes")
-    await node.access.catch_up()
+    if not await node.access.catch_up():  # the token may have been issued, used or revoked meanwhile
+        raise NotReadyError("this node has not caught up with the leader: try again, or use another node")
     token = node.access.users.join_tokens.table.get(hash_secret(request.secret.encode()))
     if token is None:
         reason = f"the join token is wrong: copy it again, or {ANOTHER_TOKEN}"
