@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -157,6 +158,21 @@ def test_a_node_that_is_behind_does_not_judge_a_join_token(tmp_path):
         assert await cluster.status_of("n3", "", "members/probe", request) == 503  # it may have been issued or revoked meanwhile
 
     assert run_cluster(3, scenario) == []
+
+
+def test_the_host_of_a_grant_is_stored_as_clients_addresses_are_written():
+    async def scenario(cluster):
+        async def change(action, host):
+            body = msgspec.json.encode({action: [replace(READS, is_deny=True, host=host)]})
+            return await cluster.status_of("n1", "root", "grants/change", body)
+
+        await cluster.change(AddUser("root", ("admin",), CREDENTIAL))
+        grants = cluster.nodes["n1"].access.users.grants
+        assert [await change("add", host) for host in ("*", "2001:DB8:0::1", "client.example")] == [200, 200, 400]
+        assert sorted(grant.host for grant in grants) == ["", "2001:db8::1"]
+        assert await change("remove", "*") == 200 and len(grants) == 1
+
+    assert run_cluster(1, scenario) == []
 
 
 def test_a_node_of_an_enforcing_cluster_does_not_run_without_its_security_section():

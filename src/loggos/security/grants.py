@@ -6,6 +6,7 @@ StandardAuthorizer, the default is deny, a matching deny overrides every allow, 
 
 from __future__ import annotations
 
+import ipaddress
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
@@ -95,6 +96,16 @@ class Grant(Record, frozen=True, order=True):
         if self.operation in (operation, Operation.ALL):
             return True
         return not self.is_deny and self.operation in _IMPLIED_BY.get(operation, ())
+
+
+def stored_host(host: str) -> str | None:
+    """Return a host as a grant stores it, to be compared with clients' addresses, or None unless it is "*" or an IP address."""
+    if host == WILDCARD:
+        return ""
+    try:
+        return None if "%" in host else str(ipaddress.ip_address(host))
+    except ValueError:
+        return None
 
 
 def user_subject(name: str) -> str:

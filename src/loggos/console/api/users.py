@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from loggos.app.proposals import OutcomeUnknownError
 from loggos.base.state_machine import Command
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
-from loggos.security.grants import Grant
+from loggos.security.grants import WILDCARD, Grant, stored_host
 from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, RetireSecrets, RotateSecret, SetRoles
 
 
@@ -104,9 +106,17 @@ async def set_roles(call: Call, arguments: NameAndRoles) -> None:
 
 async def change_grants(call: Call, arguments: GrantChange) -> dict[str, int]:
     """Add and remove grants, and return how many that changed."""
-    command = ChangeGrants(arguments.add, arguments.remove)
-    details = {"add": "; ".join(map(str, arguments.add)), "remove": "; ".join(map(str, arguments.remove))}
+    command = ChangeGrants(tuple(map(_as_stored, arguments.add)), tuple(map(_as_stored, arguments.remove)))
+    details = {"add": "; ".join(map(str, command.add)), "remove": "; ".join(map(str, command.remove))}
     return {"changed": await change_and_audit(call, command, "change grants", **details)}
+
+
+def _as_stored(grant: Grant) -> Grant:
+    """Return the grant with its host in the stored form. Raises ApiError for a host that would match no client."""
+    host = stored_host(grant.host or WILDCARD)
+    if host is None:
+        raise ApiError(f"a grant's host must be an IP address or {WILDCARD}, not {grant.host[:80]!r}")
+    return replace(grant, host=host)
 
 
 async def list_grants(call: Call, arguments: Arguments) -> list[Grant]:

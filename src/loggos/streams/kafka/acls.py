@@ -14,9 +14,8 @@ from typing import Any, Final
 from loggos.base.errors import NotReadyError
 from loggos.base.limits import KAFKA_ACL_FILTERS_MAX, KAFKA_ACLS_PER_COMMAND_MAX
 from loggos.base.state_machine import Command, CommandRejectedError, Outcome
-from loggos.node.config import parse_ip
 from loggos.protocols.kafka.errors import Code, KafkaError
-from loggos.security.grants import CLUSTER_NAME, PATH_TYPES, WILDCARD, Grant, Operation, ResourceType
+from loggos.security.grants import CLUSTER_NAME, PATH_TYPES, WILDCARD, Grant, Operation, ResourceType, stored_host
 from loggos.security.state_machine import USERS, ChangeGrants, check_grant
 from loggos.streams.broker import Broker
 from loggos.streams.kafka import security
@@ -112,18 +111,10 @@ def _subject(principal: str) -> str | None:
     return f"{_SUBJECT_KINDS[kind]}:{name}" if kind in _SUBJECT_KINDS else None
 
 
-def _host(host: str) -> str | None:
-    """Return an ACL's host as a grant stores it, or None if it is neither "*" nor an IP address."""
-    if host == WILDCARD:
-        return ""
-    address = parse_ip(host)
-    return None if address is None or "%" in host else str(address)
-
-
 def _grant(acl: Any) -> Grant:
     """Return the grant for an ACL of a CreateAcls request. Raises KafkaError if it is not valid."""
     subject = _subject(acl.principal)
-    host = _host(acl.host)
+    host = stored_host(acl.host)
     if subject is None:
         raise KafkaError(Code.INVALID_REQUEST, "the principal must be User:NAME, User:* or Role:NAME")
     if host is None:
@@ -183,7 +174,7 @@ def _matching(caller: Caller, wanted: Any) -> list[Grant]:
     if not is_valid:
         raise KafkaError(Code.INVALID_REQUEST, "the filter has an unknown resource type, pattern type, operation or permission")
     subject = _subject(wanted.principal_filter or "")
-    host = _host(wanted.host_filter or "")
+    host = stored_host(wanted.host_filter or "")
     return [
         grant
         for grant in caller.access.users.grants
