@@ -13,6 +13,9 @@ from msgspec.structs import replace
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
 from loggos.cli import grants, secure, users
+from loggos.cli.admin_options import admin_client
+from loggos.cli.exit_codes import CommandError
+from loggos.cli.framework import GivenCluster
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
 from loggos.console.api.calls import Right
@@ -21,6 +24,7 @@ from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority
 from loggos.security.grants import CLUSTER_NAME, Operation, ResourceType
 from loggos.security.profile import load_profile
+from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import CREDENTIALS_PER_USER_MAX
 from tests.app.erasure.kit import files_in
 from tests.security.secured import secured_cluster
@@ -118,6 +122,16 @@ def test_every_port_refuses_plain_text_and_all_but_the_client_ports_need_a_certi
 def test_a_number_that_no_log_command_can_hold_is_refused(secured):
     assert status_of(secured.admin, "members/token", lifetime_ms=10**30) == 400
     assert status_of(secured.admin, "users/list") == 200
+
+
+def test_a_command_with_a_nodes_secrets_finds_the_console_of_the_cluster_that_it_names(secured, tmp_path):
+    cluster = GivenCluster(",".join(secured.admin.cluster))
+    api = admin_client(None, secrets=Path(secured.ca_file).parent, cluster=cluster)
+    assert api.consoles == secured.admin.consoles
+    assert api.call("backup/node") == 1
+    SecretsDirectory(tmp_path).create("other", 1_800_000_000)
+    with pytest.raises(CommandError, match="cannot connect to"):
+        admin_client(None, secrets=tmp_path, cluster=cluster)
 
 
 def test_a_grant_for_an_administrator_is_reported_as_having_no_effect(secured, capsys):

@@ -16,6 +16,7 @@ from loggos.cli.framework import ProfileOption as ProfileOption
 
 if TYPE_CHECKING:
     from loggos.client.admin_api import AdminClient
+    from loggos.security.profile import Profile
 
 DEFAULT_CONSOLE: Final = "127.0.0.1:8080"
 _DISCOVERY_TIMEOUT_S: Final = 5.0
@@ -69,6 +70,36 @@ def _discover_consoles(cluster: str) -> list[str]:
     return consoles
 
 
+def _discover_secured_consoles(cluster: str, profile: Profile) -> list[str]:
+    """Return the consoles of the nodes with the ZooKeeper addresses `cluster`, which are asked as the user of `profile`."""
+    import ssl
+
+    from loggos.base.addresses import join_address
+    from loggos.cli.status import parse_cluster
+    from loggos.client.admin_api import describe_connect_error
+    from loggos.client.listener_discovery import WrongSecretError, read_listeners
+    from loggos.node.config import parse_address
+
+    consoles: list[str] = []
+    errors: list[OSError] = []
+    addresses = parse_cluster(cluster)
+    for host, port in map(parse_address, addresses):
+        try:
+            lines = read_listeners(host, port, profile, _DISCOVERY_TIMEOUT_S, _DISCOVERY_TIMEOUT_S).splitlines()
+        except OSError as error:
+            errors.append(error)
+            continue
+        consoles += [join_address(host, int(line.partition("=")[2])) for line in lines if line.startswith("consolePort=")]
+    if len(errors) == len(addresses):
+        is_rejected = any(isinstance(each, ssl.SSLError | WrongSecretError) for each in errors)
+        situation = Situation.NOT_ADMITTED if is_rejected else Situation.NO_CLUSTER
+        reason = "; ".join(dict.fromkeys(map(describe_connect_error, errors)))
+        raise situation.error(address=cluster, reason=reason, option="--cluster")
+    if not consoles:
+        raise Situation.NO_LEADER.error(address=cluster)
+    return consoles
+
+
 def admin_client(
     profile: Path | None,
     console: str = "",
@@ -91,6 +122,8 @@ def admin_client(
         return node_client(directory)
     consoles = [address.strip() for address in console.split(",") if address.strip()]
     if secrets is not None:
+        if not consoles and isinstance(cluster, GivenCluster):
+            consoles = _discover_secured_consoles(cluster, node_profile(SecretsDirectory(secrets), (), ()))
         consoles = consoles or [DEFAULT_CONSOLE]
         return AdminClient(consoles, node_profile(SecretsDirectory(secrets), (), consoles))
     if profile is not None:
