@@ -25,8 +25,15 @@ from loggos.base.state_machine import Command, CommandHandler, TableStateMachine
 from loggos.streams.groups.commands import Groups
 from loggos.streams.quotas.commands import Quotas
 from loggos.streams.topics.changes import TopicChanges
-from loggos.streams.topics.commands import DropTopic, Topics
-from loggos.streams.topics.node_removal import RestartAbandoned, abandon_last_copies, drop_from_isrs, drop_node, restart_abandoned
+from loggos.streams.topics.commands import REBALANCE_LEVEL, DropTopic, Topics
+from loggos.streams.topics.node_removal import (
+    RestartAbandoned,
+    abandon_last_copies,
+    drop_from_isrs,
+    drop_node,
+    restart_abandoned,
+    track_fenced_brokers,
+)
 from loggos.streams.transactions.commands import Transactions
 
 STREAMS = 3  # the id of the state machine
@@ -63,7 +70,7 @@ class StreamsMachine(TableStateMachine):
         self.quotas = Quotas()
         rules.update(self.quotas.rules)
         tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.broker_settings)
-        super().__init__(tables, rules)
+        super().__init__((*tables, self.topics.fenced_brokers), rules)
 
     def _drop_topic(self, command: DropTopic, index: Index, stamps: Stamps) -> int:
         dropped = self.topics.rules[DropTopic](command, index, stamps)
@@ -87,4 +94,6 @@ class StreamsMachine(TableStateMachine):
         if isinstance(event, NodeDataAbandoned):
             abandon_last_copies(self.topics, event.node)
             return True
+        if stamps.level >= REBALANCE_LEVEL and isinstance(event, RegistrationLive | RegistrationFenced):
+            track_fenced_brokers(self.topics, event)
         return self.topics.handle_event(event) or self.transactions.handle_event(event, stamps)

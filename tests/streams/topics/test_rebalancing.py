@@ -332,6 +332,23 @@ def test_a_replaced_node_does_not_count_as_a_copy_before_its_successor_has_start
     assert cluster.topics.has_leader(cluster.row("t")) and len(cluster.row("t").isr) == 2
 
 
+def test_a_replica_that_was_wiped_does_not_count_as_a_copy_when_its_node_is_down_again():
+    cluster = Cluster("", "", "")
+    cluster.create("t", assignment=((2, 3),))
+    cluster.apply(cluster.members, Fence(3, DATA, cluster.topics.brokers[3].epoch, FenceReason.ENDED), level=4)
+    assert cluster.streams.item_count() == 4, "an older release has two brokers, the topic and its partition, and nothing else"
+    cluster.stop(2)
+    original = cluster.places[2]
+    for place, lost in (((Location(), 999, REPLICAS), ("t-0",)), (original, ()), ((Location(), 1000, REPLICAS), ("t-0",))):
+        cluster.places[2] = place
+        cluster.start(2)
+        cluster.stop(2)
+        assert cluster.progress(3).lost_partitions == lost
+    cluster.replace(3, accepts_loss=True)
+    cluster.settle()
+    assert cluster.topics.has_leader(cluster.row("t"))
+
+
 def test_a_node_that_restarted_is_not_taken_for_one_that_lost_its_data():
     cluster = Cluster("", "")
     cluster.create("t", assignment=((2,),))

@@ -139,6 +139,7 @@ class Topics:
         self.partitions: Table[PartitionKey, PartitionRow] = Table(PartitionRow, lambda partition: partition.key)
         self.counters: Table[str, Counter] = Table(Counter, lambda counter: counter.name)
         self.broker_settings: Table[int, BrokerSettings] = Table(BrokerSettings, lambda broker_settings: broker_settings.node)
+        self.fenced_brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)  # from feature level 5 on
         self._named = self.topics.group(lambda topic: topic.name)
         self.led_by = self.partitions.group(lambda partition: partition.leader)
         self.rules: Mapping[type[Command], CommandHandler] = {

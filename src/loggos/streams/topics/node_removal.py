@@ -12,8 +12,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.base.events import RegistrationFenced, RegistrationLive
 from loggos.base.state_machine import Command
-from loggos.streams.topics.commands import Topics
+from loggos.streams.topics.commands import DATA, Topics
 from loggos.streams.topics.table_rows import PartitionRow, Replica
 
 _ABANDONED: Final = -1  # in place of the directory id of a last copy that was given up; no broker has this id
@@ -34,10 +35,26 @@ def is_last_copy(topics: Topics, partition: PartitionRow, node: int) -> bool:
 def may_have_data(topics: Topics, replica: Replica) -> bool:
     """Return whether the broker of the ISR member `replica` may still have its records.
 
-    That is false only if the broker is live with another data directory than the one with which it joined the ISR.
+    That is false only if the broker is live, or was last live, with another data directory than the one with which it joined
+    the ISR.
     """
-    broker = topics.brokers.get(replica.node)
+    broker = topics.brokers.get(replica.node) or topics.fenced_brokers.get(replica.node)
     return broker is None or broker.directory == replica.directory
+
+
+def track_fenced_brokers(topics: Topics, event: RegistrationLive | RegistrationFenced) -> None:
+    """Keep the row of a broker from when it is fenced until it is live again. Call this before `Topics.handle_event`.
+
+    The cluster must be at feature level 5 or higher.
+    """
+    if event.part != DATA:
+        return
+    broker = topics.brokers.get(event.node)
+    if isinstance(event, RegistrationLive):
+        if event.node in topics.fenced_brokers:
+            topics.fenced_brokers.drop(event.node)
+    elif broker is not None and broker.epoch == event.epoch:
+        topics.fenced_brokers.put(broker)
 
 
 def drop_node(topics: Topics, node: int) -> None:
