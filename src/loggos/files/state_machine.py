@@ -194,6 +194,7 @@ class FilesStateMachine(TableStateMachine):
                 self.blocks.drop_node(node)
             case NodeReplaced(node):
                 self.blocks.drop_replicas(node)
+                self.blocks.set_draining(node, is_draining=False)  # also ends maintenance
             case NodeDataAbandoned(node):
                 self.blocks.abandon_last_copies(node)
             case _:

@@ -10,6 +10,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.console.api import members
 from loggos.console.api.calls import ApiError, Call
 from loggos.console.api.joining import JoinRequest, admit
+from loggos.files.blocks.table_rows import AdminState
 from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.security.join_tokens import LIFETIME_MS, IssueToken
 from tests.sim.services.growing import Machine, simulate, until
@@ -77,6 +78,7 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
     async def replace(node, address):
         record = await node.membership.replace(3, address)
         assert not (await node.placement.progress(3)).held_blocks, "the machine that takes the id has no replicas yet"
+        assert node.placement.blocks.stores[3].mode is AdminState.SERVICE and not node.placement.draining()
         return record
 
     async def scenario(site):
@@ -89,6 +91,7 @@ def test_dead_nodes_are_replaced_or_removed_and_their_replicas_are_rebuilt():
         await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
         is_repaired = lambda block: not block.length or {1, 2, 4} <= set(block.holders)
         await until(lambda: all(map(is_repaired, site.blocks.all)), "the blocks are replicated elsewhere", 20)
+        await site.drain(3)
         await site.replace(3, replace)
         await site.settle()
         assert stored_bytes(site)[3] > stored_bytes(site).total() / 8

@@ -174,8 +174,6 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
             raise ApiError(f"node {token.replaces} was removed or replaced since the token was issued: {ANOTHER_TOKEN}", 409)
         if current.joined == token.replaces_joined:  # it may have gained last copies since the token was issued
             await check_replaceable(node, current, accepts_loss=token.accepts_loss)
-            if current.node in node.placement.draining():  # the machine would inherit the drain
-                await node.placement.cancel_drain(current.node)
     elif token.address != request.address:
         added = next((member for member in members if member.address == token.address), None)
         if added is not None:

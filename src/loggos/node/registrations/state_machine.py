@@ -170,6 +170,8 @@ class ChangeNodes(Command, frozen=True, tag=4):
     """The command that replaces the list of nodes, and drops all that is recorded about the ids in `removed`.
 
     `replaced` has the ids that pass to another machine, and `abandoned` those of them whose last copies the operator gives up.
+    A replacement cancels the drain of that id.
+
     It needs feature level 5. The leader puts it into the log entry that changes the members, so both take effect together.
     """
 
@@ -291,6 +293,8 @@ class MembersStateMachine(TableStateMachine):
             self._drop_node(node)
         for node in command.replaced:
             self._fence_node(node)  # so that the partitions do not continue on the machine that is being replaced
+            if self.drain_of(node) is not None:
+                self.drains.put(Drain(node, is_cancelled=True))
             self.emit(NodeReplaced(node))
         for node in command.abandoned:
             self.emit(NodeDataAbandoned(node))
