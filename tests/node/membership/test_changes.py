@@ -93,6 +93,11 @@ def test_no_mistyped_join_or_removal_costs_the_quorum() -> None:
         absent = [await first.add(site.machine().address) for _ in range(2)]
         assert await first.add(absent[1].members[2].address) == absent[1], "a repeated join returns the same member"
         await first.write("after two joins of machines that never start")
+        successor = await first.call(lambda: first.manager.replace(2, site.machine().address, joined=absent[0].joined))
+        await first.call(lambda: first.manager.remove(2, joined=absent[0].joined))
+        with pytest.raises(CommandRejectedError, match="removed or replaced meanwhile"):
+            await first.call(lambda: first.manager.replace(2, site.machine().address, joined=absent[0].joined))
+        assert first.manager.members()[1].joined == successor.joined, "a late request does not affect the id's next holder"
         for record in absent:
             await first.remove(record.node)
         machines = [first, await site.join(first), await site.join(first)]

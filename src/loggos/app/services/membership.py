@@ -51,17 +51,21 @@ class MembershipService(NodeService):
         """
         return await self._manager.add(address, wants_vote=wants_vote, node=node)
 
-    async def replace(self, node: int, address: str, *, accepts_loss: bool = False) -> MemberRecord:
+    async def replace(self, node: int, address: str, *, accepts_loss: bool = False, joined: int | None = None) -> MemberRecord:
         """Give the id and the role of the member `node`, which is down, to the machine at the peer address `address`.
 
         Return the cluster id and member list that this machine must save before it starts. With `accepts_loss`, the partitions
-        of which the member has the last copy continue without its records.
+        of which the member has the last copy continue without its records. With `joined`, only the member that joined in that
+        log slot is replaced.
         """
-        return await self._manager.replace(node, address, accepts_loss=accepts_loss)
+        return await self._manager.replace(node, address, accepts_loss=accepts_loss, joined=joined)
 
-    async def remove(self, node: int) -> None:
-        """Remove a member, unless the remaining voters would have no working majority. Its data is not moved first."""
-        await self._manager.remove(node)
+    async def remove(self, node: int, *, joined: int | None = None) -> None:
+        """Remove a member, unless the remaining voters would have no working majority. Its data is not moved first.
+
+        With `joined`, nothing happens unless the member with this id joined in that log slot.
+        """
+        await self._manager.remove(node, joined=joined)
 
     def status(self) -> dict[str, Any]:
         """Return the members, for the node's status."""

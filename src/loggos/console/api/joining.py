@@ -174,15 +174,17 @@ async def admit(node: Node, token: IssuedToken, request: JoinRequest) -> MemberR
             raise ApiError(f"node {token.replaces} was removed or replaced since the token was issued: {ANOTHER_TOKEN}", 409)
         if current.joined == token.replaces_joined:  # it may have gained last copies since the token was issued
             await check_replaceable(node, current, accepts_loss=token.accepts_loss)
-    elif token.address != request.address:
+        await node.security.change(ClaimToken(token.sha256, claim, request.address))
+        return await node.membership.replace(
+            current.node, request.address, accepts_loss=token.accepts_loss, joined=current.joined
+        )
+    if token.address != request.address:
         added = next((member for member in members if member.address == token.address), None)
         if added is not None:
             hint = f"use that address, or run `loggos members remove {added.node}`"
             raise ApiError(f"this join token has already added node {added.node} at {added.address}: {hint}", 409)
         _check_address_free(node, members, claim, request.address)
     await node.security.change(ClaimToken(token.sha256, claim, request.address))
-    if token.replaces:
-        return await node.membership.replace(token.replaces, request.address, accepts_loss=token.accepts_loss)
     return await node.membership.add(request.address, wants_vote=request.wants_vote)
 
 

@@ -139,7 +139,7 @@ async def remove(call: Call, arguments: MemberId) -> None:
         return
     if not (await call.node.placement.progress(arguments.node)).can_remove:
         raise ApiError(f"node {arguments.node} has not handed over its data: run `loggos members remove {arguments.node}`", 409)
-    await call.node.membership.remove(arguments.node)
+    await call.node.membership.remove(arguments.node, joined=arguments.joined)
     call.audit("remove node", node=arguments.node)
 
 

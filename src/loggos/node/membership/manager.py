@@ -267,23 +267,27 @@ class MembershipManager:
         """
         return self._record_for(address, await self._request(Add(address, wants_vote, node)))
 
-    async def replace(self, node: int, address: str, *, accepts_loss: bool = False) -> MemberRecord:
+    async def replace(self, node: int, address: str, *, accepts_loss: bool = False, joined: int | None = None) -> MemberRecord:
         """Give the id and the role of the member `node`, which is down, to the machine at the peer address `address`.
 
         Return the cluster id and member list that this machine must save before it starts. Raises CommandRejectedError if the
-        change is refused, and NotReadyError if its outcome is unknown.
+        change is refused, and NotReadyError if its outcome is unknown. With `joined`, only the member that joined in that log
+        slot is replaced.
         """
-        info = await self._find(node)
-        return self._record_for(address, await self._request(Replace(node, info.joined, address, accepts_loss)))
+        if joined is None:
+            joined = (await self._find(node)).joined
+        return self._record_for(address, await self._request(Replace(node, joined, address, accepts_loss)))
 
-    async def remove(self, node: int) -> None:
+    async def remove(self, node: int, *, joined: int | None = None) -> None:
         """Remove a member from the cluster without waiting for its data to move. It may be the leader or this node.
 
-        Raises CommandRejectedError if the change is refused, and NotReadyError if its outcome is unknown.
+        Raises CommandRejectedError if the change is refused, and NotReadyError if its outcome is unknown. With `joined`, nothing
+        happens unless the member with this id joined in that log slot.
         """
-        info = await self._find(node)
+        if joined is None:
+            joined = (await self._find(node)).joined
         has_left = lambda: node == self._config.id and self._roster.is_stopping
-        await self._request(Remove(node, info.joined), is_done=has_left)
+        await self._request(Remove(node, joined), is_done=has_left)
 
     async def catch_up(self) -> None:
         """Wait until this node knows every committed change of members. Raises NotReadyError if no leader confirms that."""
