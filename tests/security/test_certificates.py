@@ -164,7 +164,8 @@ def test_a_running_node_keeps_its_certificate_if_the_stored_cas_become_unusable(
         for protection in (serialization.NoEncryption(), serialization.BestAvailableEncryption(b"passphrase"))
     ]
     truncated = replace(good, certificate="".join(lines[:3] + lines[4:]))
-    for unusable in ([good, truncated], *([replace(good, key=key)] for key in keys)):
+    pasted = replace(good, certificate=good.certificate + "\N{NO-BREAK SPACE}")
+    for unusable in ([good, truncated], [good, pasted], *([replace(good, key=key)] for key in keys)):
         secrets.write_authorities(unusable)
         assert node.all.trusted() == (good,) and node.serve_client()
 
