@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from loggos.app.access import NodeTls
 from loggos.app.build import Components
 from loggos.base.errors import ConfigError
+from loggos.base.limits import MEMBERS_REQUESTS_MAX
 from loggos.console.authorization import API_PATH, JSON, Gateway
 from loggos.console.http_server import ConsoleRequest
 from loggos.node.config import SecurityConfig
@@ -173,6 +174,18 @@ def test_the_host_of_a_grant_is_stored_as_clients_addresses_are_written():
         assert await change("remove", "*") == 200 and len(grants) == 1
 
     assert run_cluster(1, scenario) == []
+
+
+def test_users_who_list_the_members_do_not_crowd_out_a_change():
+    async def add_during_listings(node):
+        listings = [node.membership.describe() for _ in range(2 * MEMBERS_REQUESTS_MAX)]
+        return await asyncio.gather(*listings, node.membership.add("n4:2185"))
+
+    async def scenario(cluster):
+        *lists, record = await cluster.run("n3", add_during_listings)
+        assert record.node == 4 and all(len(members) >= 3 for members in lists)
+
+    assert run_cluster(3, scenario) == []
 
 
 def test_a_node_of_an_enforcing_cluster_does_not_run_without_its_security_section():

@@ -250,8 +250,9 @@ class MembershipManager:
         """Return each cluster member's address, role and health as the leader sees them.
 
         If the leader cannot be asked or does not answer within MEMBERS_PATIENCE_MS, return this node's own view instead.
+        Any user can cause this call, so it also does that while half of the allowed requests are in progress.
         """
-        if self._replica.leader == NO_NODE or not self._has_level():
+        if self._replica.leader == NO_NODE or not self._has_level() or len(self._requests) >= MEMBERS_REQUESTS_MAX // 2:
             return self.members()
         try:
             return list((await self._request(None, MEMBERS_PATIENCE_MS)).members)
