@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 
 import pytest
@@ -289,3 +290,15 @@ def test_only_three_four_letter_words_stay_open_once_enforced(is_enforced):
         return {word for word, client in clients.items() if b"whitelist" not in client.take()}
 
     assert asyncio.run(answered()) == ({"ruok", "isro", "srvr"} if is_enforced else set(four_letter.WORDS))
+
+
+@pytest.mark.parametrize("is_enforced", [False, True])
+def test_srvr_omits_the_cause_of_a_crash_loop_once_enforced(is_enforced):
+    async def srvr():
+        cell = SecuredCell(is_enforced=is_enforced)
+        service = cell.services[1]
+        service.options = dataclasses.replace(service.options, crash_loop=lambda: "KeyError: '/private/name'")
+        return four_letter.srvr(cell.doors[1])
+
+    text = asyncio.run(srvr())
+    assert "Data process crash loop: " in text and ("/private/name" in text) is not is_enforced

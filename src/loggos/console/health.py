@@ -18,7 +18,9 @@ def service_health(status: Mapping[str, Any], has_leader: bool) -> ConsoleRespon
     """
     if status.get("crash_looping"):
         process = status["processes"]["data"]
-        reason = f"the data process is in a crash loop ({process['starts']} starts): {process['why']}"
+        # The cause is the text of any exception, which may quote a path or a record, and the probe needs no user.
+        cause = "see node.log" if status.get("security") == "enforced" else process["why"]
+        reason = f"the data process is in a crash loop ({process['starts']} starts): {cause}"
     elif not has_leader:
         reason = "the node has no leader"
     elif not status.get("data_process_serves"):

@@ -122,7 +122,9 @@ def _statistics(server: ServerView) -> str:
     if service.write_refusal:
         lines.append(f"Writes refused: {service.write_refusal}")
     if crash_loop := service.options.crash_loop():
-        lines.append(f"Data process crash loop: {' '.join(crash_loop.split())}")
+        # The cause is the text of any exception, which may quote a path or a record, and srvr needs no user.
+        cause = "see node.log" if service.options.is_enforced() else " ".join(crash_loop.split())
+        lines.append(f"Data process crash loop: {cause}")
     return "".join([line + "\n" for line in lines])
 
 
