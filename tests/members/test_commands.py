@@ -78,7 +78,9 @@ def test_init_two_joins_and_a_removal(site, tmp_path):
     for secret in (parse_token(first).secret, parse_token(second).secret):
         assert not any(secret in text for text in visible) and not any(secret.encode() in data for data in stored)
 
-    assert "add --yes" in error_line("members", "remove", "1", "--config-dir", str(two.files.directory), code=2)
+    removal, elsewhere = ("members", "remove", "1", "--config-dir", str(two.files.directory)), f"127.0.0.1:{site.free_base()}"
+    assert "add --yes" in error_line(*removal, code=2, LOGGOS_CLUSTER=elsewhere)
+    assert elsewhere in error_line(*removal, "--cluster", elsewhere, code=3)
     warnings = " ".join(site.members("remove", "1", "--yes")["warnings"])
     assert "two voters tolerate no failure" in warnings and "loggos secure rotate-ca" in warnings
     assert site.founder.process.wait(DEADLINE_S) == 2

@@ -11,7 +11,7 @@ import typer
 
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import Situation
-from loggos.cli.framework import ADDRESSES, GivenCluster, names_cluster
+from loggos.cli.framework import ADDRESSES, CommandLineCluster, GivenCluster, names_cluster
 from loggos.cli.framework import ProfileOption as ProfileOption
 
 if TYPE_CHECKING:
@@ -44,8 +44,11 @@ def own_node_directory() -> Path | None:
     return None
 
 
-def node_client(directory: Path, console: str = "") -> AdminClient:
-    """Return an admin API client that signs in with the secrets of the node whose configuration is in `directory`."""
+def node_client(directory: Path, console: str = "", cluster: str = "") -> AdminClient:
+    """Return an admin API client that signs in with the secrets of the node whose configuration is in `directory`.
+
+    It connects to that node, unless `console` is set or the command line has `cluster`.
+    """
     from loggos.app.services.registry import sections
     from loggos.cli.node_files import NodeFiles
     from loggos.cli.node_settings import as_seen_locally
@@ -53,7 +56,9 @@ def node_client(directory: Path, console: str = "") -> AdminClient:
 
     config = load(NodeFiles.locate(None, directory).config, sections=sections())
     secrets = Path(config.security.secrets) if config.security.is_enabled else None
-    return admin_client(None, console or as_seen_locally(config).console_address, secrets)
+    if not console and not isinstance(cluster, CommandLineCluster):
+        console = as_seen_locally(config).console_address
+    return admin_client(None, console, secrets, cluster)
 
 
 def _discover_consoles(cluster: str) -> list[str]:

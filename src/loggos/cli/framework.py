@@ -67,6 +67,12 @@ class GivenCluster(str):
     __slots__ = ()
 
 
+class CommandLineCluster(GivenCluster):
+    """A value of --cluster that is from the command line, and not from the environment. It also overrides --config-dir."""
+
+    __slots__ = ()
+
+
 def names_cluster(cluster: str) -> bool:
     """Return whether a value of --cluster names a cluster. The default address does only if the user has given it."""
     return isinstance(cluster, GivenCluster) or cluster not in ("", DEFAULT_CLUSTER)
@@ -76,7 +82,7 @@ def _cluster_or_profile(context: typer.Context, cluster: str) -> str:
     """Return the value of --cluster, which by default is the ZooKeeper addresses of the user's profile, if there is one."""
     source = context.get_parameter_source("cluster")
     if source is not None and source.name != "DEFAULT":
-        return GivenCluster(cluster)
+        return CommandLineCluster(cluster) if source.name == "COMMANDLINE" else GivenCluster(cluster)
     try:
         return default_cluster()
     except ConfigError:

@@ -64,7 +64,7 @@ def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: 
 
     Without options, it signs in with the secrets of this machine's node. A `profile` file gets the nodes' current addresses.
     """
-    api = admin_client(profile, console, secrets, cluster) if config_dir is None else node_client(config_dir, console)
+    api = admin_client(profile, console, secrets, cluster) if config_dir is None else node_client(config_dir, console, cluster)
     session = _Session(api, api.call("members/list"), profile if secrets is None and config_dir is None else None)
     if session.profile is not None:
         refresh_profile(api, session.profile)
