@@ -41,6 +41,15 @@ def test_an_unsecured_node_of_this_machine_is_used_only_if_no_cluster_is_named(t
         secured_admin_client(None, find_node=lambda: files.directory)
 
 
+def test_a_node_without_a_console_is_not_replaced_by_the_default_address(tmp_path):
+    files = NodeFiles.locate(tmp_path / "data")
+    prepare_founder(files, MachineOptions("127.0.0.1", reserved_base(1)))
+    settings = read(files.config)
+    files.write_config(settings | {"ports": settings["ports"] | {"console": 0}})
+    with pytest.raises(ConfigError, match=r"ports\.console"):
+        admin_client(None, find_node=lambda: files.directory)
+
+
 def test_the_default_address_names_a_cluster_if_the_user_gives_it():
     """Otherwise `erase` and `members remove` would act on this machine's node, which may belong to another cluster."""
     app = typer.Typer()

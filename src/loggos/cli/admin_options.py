@@ -58,6 +58,8 @@ def node_client(directory: Path, console: str = "", cluster: str = "") -> AdminC
     secrets = Path(config.security.secrets) if config.security.is_enabled else None
     if not console and not isinstance(cluster, CommandLineCluster):
         console = as_seen_locally(config).console_address
+        if not console:
+            raise ConfigError(f"the node in {directory} has no console: set ports.console, or name another node with --console")
     return admin_client(None, console, secrets, cluster)
 
 
