@@ -28,8 +28,9 @@ SERVERS = {"loggos": Cluster, "zookeeper": ZooKeeper}
 class Server:
     """What kazoo's tests ask of one server."""
 
-    def __init__(self, node: Any) -> None:
+    def __init__(self, node: Any, nodes: list[Any]) -> None:
         self.node = node
+        self.nodes = nodes
         self.address = node.address
 
     @property
@@ -38,9 +39,13 @@ class Server:
 
     def run(self) -> None:
         """Gives it time to serve: kazoo's tests go on with limits of a few seconds, which a slow machine needs for a start."""
-        if not self.node.runs:
-            self.node.start()
-            with suppress(WaitedTooLong):  # the others may be down
+        if self.node.runs:
+            return
+        self.node.start()
+        if 2 * sum(bool(node.runs) for node in self.nodes) > len(self.nodes):
+            eventually("it serves", self.node.serves)
+        else:  # it can serve only in read-only mode
+            with suppress(WaitedTooLong):
                 eventually("it serves", self.node.serves, START_WAIT_S)
 
     def stop(self) -> None:
@@ -55,7 +60,7 @@ class Servers:
     """What kazoo's tests ask of a cluster. It outlives every test class, so `terminate` leaves it alone."""
 
     def __init__(self, nodes: list[Any]) -> None:
-        self.servers = [Server(node) for node in nodes]
+        self.servers = [Server(node, nodes) for node in nodes]
 
     def __iter__(self) -> Iterator[Server]:
         return iter(self.servers)
