@@ -112,6 +112,9 @@ class SecretsDirectory:
 
     def _has(self, name: str) -> bool:
         try:
-            return (self.path / name).exists()
+            (self.path / name).stat()  # from Python 3.14 on, `exists` would report any error as a missing file
+        except (FileNotFoundError, NotADirectoryError):
+            return False
         except OSError as error:  # for example, the directory may not be searched
             raise ConfigError(f"cannot read {self.path}: {error.strerror}: check its owner and its disk") from None
+        return True
