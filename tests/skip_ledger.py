@@ -132,6 +132,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-systemd": lambda: shutil.which("systemd-analyze") is None,
     "not-root": lambda: os.geteuid() != 0,
     "not-linux": lambda: sys.platform != "linux",
+    "no-write-sync": lambda: not hasattr(os, "RWF_DSYNC"),  # missing on macOS, and in Pythons built for an old C library
     "no-history": lambda: not has_released_commit(),
     "few-descriptors": has_few_descriptors,
     "no-openb": lambda: not Path(os.environ.get("LOGGOS_OPENB", OPENB)).is_dir(),

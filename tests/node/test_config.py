@@ -169,7 +169,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot read the configuration"):
         load(tmp_path)
     with pytest.raises(ConfigError, match=r"node.toml is not TOML: .*line 2"):
-        load(write(tmp_path, "id = 1\nvoters = {\n"))
+        load(write(tmp_path, "id = 1\nvoters = }\n"))
     (tmp_path / "node.toml").write_bytes(bytes(100))
     for text in (None, "id = " + "1" * 5_000, "x = " + "[" * 100_000):
         if text is not None:

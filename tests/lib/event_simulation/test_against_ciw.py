@@ -22,11 +22,22 @@ def drawn(law: Distribution, seed: str) -> list[float]:
     return [draw() for _ in range(JOBS)]
 
 
+class InOrder(ciw.dists.Distribution):
+    """These values in turn. Ciw's own `Sequential` cannot be copied from Python 3.14 on."""
+
+    def __init__(self, values: list[float]) -> None:
+        self.values, self.taken = values, 0
+
+    def sample(self, t: Any = None, ind: Any = None) -> float:
+        self.taken += 1
+        return self.values[(self.taken - 1) % len(self.values)]
+
+
 def ends_in_ciw(gaps: list[float], works: list[float], servers: int, room: float, is_sharing: bool) -> list[float | None]:
     """When each arrival leaves; None: it was refused."""
     network: Any = ciw.create_network(
-        arrival_distributions=[ciw.dists.Sequential([*gaps, 2 * AFTER_ALL])],
-        service_distributions=[ciw.dists.Sequential(works)],
+        arrival_distributions=[InOrder([*gaps, 2 * AFTER_ALL])],
+        service_distributions=[InOrder(works)],
         number_of_servers=[math.inf if is_sharing else servers],
         queue_capacities=[room - servers],
         ps_thresholds=[servers],
