@@ -308,6 +308,8 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.socket.writelines(buffers)
         elif self.is_handshaking:
             self._early_output += map(bytes, buffers)
+        elif isinstance(buffers, list) and 0 < sum(map(len, buffers)) <= RECORD_BYTES:  # as most messages between nodes are
+            self.write(b"".join(buffers))
         else:
             try:
                 records = self._encrypt(self.tls, buffers)

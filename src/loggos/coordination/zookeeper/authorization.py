@@ -112,10 +112,14 @@ RIGHTS: Final[dict[int, Right | str]] = {
     codec.OP_CREATE_SESSION: NOT_SERVED,
     codec.OP_ERROR: NOT_SERVED,
 }
-_PATH_READS: Final = frozenset(opcode for opcode in SINGLE_NODE_READS if RIGHTS[opcode] == Right(Operation.READ))
+# The requests that begin with their path and need a right on exactly that path, with the operation that they need.
+_PATH_FIRST: Final = {
+    opcode: right.operation
+    for opcode, right in RIGHTS.items()
+    if isinstance(right, Right) and right == Right(right.operation) and opcode in (*SINGLE_NODE_READS, *codec.BATCHED_WRITES)
+}
 _PATH_HEAD: Final = struct.Struct(">8xii")  # a request's opcode, and the length of the path that follows
 _PATH_AT: Final = _PATH_HEAD.size
-_READ: Final = Operation.READ
 
 
 class Refusal(NamedTuple):
@@ -146,13 +150,13 @@ def check_request(rights: PathRights, opcode: int, frame: bytes) -> Refusal | No
 def allows_single_request(rights: PathRights, frame: bytes) -> bool:
     """Return whether `frame` is a read of one znode or a write that can be batched, and the user's grants allow it.
 
-    The most frequent reads are checked without a decoder, which would cost as much as answering them.
+    The most frequent requests are checked without a decoder, which would cost as much as answering a read.
     """
     if len(frame) < _PATH_AT:
         return False
     opcode, path_bytes = _PATH_HEAD.unpack_from(frame)
-    if opcode in _PATH_READS and path_bytes > 0:
-        return rights.allows(_READ, frame[_PATH_AT : _PATH_AT + path_bytes])
+    if opcode in _PATH_FIRST and 0 < path_bytes <= len(frame) - _PATH_AT:
+        return rights.allows(_PATH_FIRST[opcode], frame[_PATH_AT : _PATH_AT + path_bytes])
     return (opcode in SINGLE_NODE_READS or opcode in codec.BATCHED_WRITES) and check_request(rights, opcode, frame) is None
 
 
