@@ -275,3 +275,17 @@ def test_the_index_of_grants_decides_as_the_grants_do():
 def test_an_opcode_without_an_entry_is_refused():
     rights = PathRights(Principal("u", grants=(grant("u", "/"),)))
     assert authorization.check_request(rights, 77, encode_request(1, 77)).code == codec.UNIMPLEMENTED
+
+
+@pytest.mark.parametrize("operation", OPERATIONS)
+def test_the_shortcut_for_single_requests_allows_only_what_the_full_check_allows(operation):
+    rights = PathRights(Principal("u", grants=(grant("u", "/a", operation),)))
+    allowed = set()
+    for opcode, path, cut in itertools.product(authorization.RIGHTS, (b"/a", b"/a/b", b"/ab", b"/b", b""), (0, 13, 14)):
+        frame = encode_request(1, opcode, codec.encode_buffer(path) + bytes(12))
+        frame = frame[: len(frame) - cut]
+        if authorization.allows_single_request(rights, frame):
+            assert authorization.check_request(rights, opcode, frame) is None, (opcode, path, cut)
+            allowed.add(opcode)
+    assert (codec.OP_SET_DATA in allowed) == (operation is Operation.WRITE)
+    assert (codec.OP_GET_DATA in allowed) == (operation is Operation.READ)
