@@ -16,10 +16,16 @@ from tests.coordination.secured_kit import set_watches_body
 class ChangingCell(FakeCell):
     def __init__(self):
         self.text = b"server.1=h:1:2:participant;h:3\nversion=0"
-        super().__init__(options=ServiceOptions(members=lambda: self.text))
-        ConfigWatch(self.start().services[1])
+        self.version = self.texts_generated = 0
+        super().__init__(options=ServiceOptions(members=self.generate_text))
+        ConfigWatch(self.start().services[1], lambda: self.version)
+
+    def generate_text(self):
+        self.texts_generated += 1
+        return self.text
 
     def change(self, version):
+        self.version = version
         self.text = b"server.%d=h:1:2:participant;h:3\nversion=%x" % (version, version)
         self.advance(0.1)
 
@@ -42,6 +48,16 @@ async def test_a_change_of_members_fires_each_watch_and_changes_the_mzxid():
     assert events(always.received()) == [(EVENT_CHANGED, CONFIG)] * 2
     (reply,) = await once.do(once.exists(CONFIG))
     assert kit.parse_stat(reply.body).mzxid == 0x2B, "kazoo's DataWatch and Curator's caches ignore an event without that"
+
+
+@in_loop
+async def test_the_text_is_not_generated_while_the_members_stay_the_same():
+    cell = ChangingCell()
+    await RawClient(cell).connect()
+    cell.change(7)
+    before = cell.texts_generated
+    cell.advance(1.0)
+    assert cell.texts_generated == before
 
 
 @in_loop

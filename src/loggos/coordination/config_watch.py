@@ -5,6 +5,8 @@ That znode's data is generated on each node (zookeeper/reads.py), so no log comm
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from loggos.coordination.commands import CHANGED
 from loggos.coordination.paths import CONFIG
 from loggos.coordination.service import CoordinationService
@@ -16,14 +18,20 @@ def config_version(text: bytes) -> int:
 
 
 class ConfigWatch:
-    """Notifies one node's watchers of /zookeeper/config when its version has changed. It checks at each tick of `service`."""
+    """Notifies one node's watchers of /zookeeper/config when its version has changed. It checks at each tick of `service`.
 
-    def __init__(self, service: CoordinationService) -> None:
+    `members_version` returns the slot of the last change of members. The znode's text is generated only while it shows another.
+    """
+
+    def __init__(self, service: CoordinationService, members_version: Callable[[], int]) -> None:
         self._service = service
+        self._members_version = members_version
         self._version = config_version(service.options.members())
         service.tick_hooks.append(self._check)
 
     def _check(self, now_s: float) -> None:
+        if self._members_version() == self._version:
+            return
         service = self._service
         version = config_version(service.options.members())
         if version != self._version:

@@ -104,7 +104,7 @@ class CoordinationNodeService(NodeService):
         node = context.config.node
         self.service = self._service_type(replica, self.machine, env.clock, env.entropy, env.spawner, node=node, options=options)
         self._update_mode()
-        ConfigWatch(self.service)
+        ConfigWatch(self.service, lambda: roster.slot)
         self.service.start()
         metrics.register(self.service, context.metrics)
 
