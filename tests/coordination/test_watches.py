@@ -252,6 +252,19 @@ async def test_who_may_not_read_a_node_is_not_told_of_it() -> None:
     assert kinds(seen)[0] == (3, b"/p/h"), "the owner is told"
 
 
+@pytest.mark.parametrize(("acl", "expected"), [(codec.Acl(31, b"auth", b""), [1, 2]), (codec.Acl(30, b"world", b"anyone"), [])])
+def test_a_session_that_closes_gets_its_last_events_if_it_may_read_the_znode(acl: codec.Acl, expected: list[int]) -> None:
+    @in_loop
+    async def scenario() -> None:
+        client = await RawClient(FakeCell().start()).connect()
+        await client.do(client.auth(b"digest", b"me:secret"), client.add_watch(b"/e", 1))
+        ephemeral = encode_buffer(b"/e") + encode_buffer(b"") + codec.encode_acl([acl]) + INT32.pack(1)
+        received = await client.do(client.request(codec.OP_CREATE, ephemeral), client.end())
+        assert [each[0] for each in received if isinstance(each, Event)] == expected
+
+    scenario()
+
+
 @in_loop
 async def test_who_may_not_read_the_parent_is_not_told_of_its_children() -> None:
     cell = FakeCell().start()

@@ -42,7 +42,7 @@ from loggos.base.limits import (
     SESSION_TICK_MS,
     WATCHES_PER_CONNECTION_MAX,
 )
-from loggos.coordination.acl import OPEN_ACL, permits
+from loggos.coordination.acl import OPEN_ACL, Identities, permits
 from loggos.coordination.commands import (
     ATTACH,
     ATTACH_HEADER,
@@ -137,6 +137,7 @@ class ClientConnection(Flushable, Protocol):
     session: SessionId
     generation: int
     heartbeat_pending: bool
+    final_identities: Identities  # what its session had proven when the client asked to close it
 
     def flush_writes(self) -> bool:
         """Propose the client's buffered writes to the replicated log. Return False if it is overloaded or has no leader."""
@@ -457,7 +458,7 @@ class CoordinationService:
         if acl is OPEN_ACL:
             return True
         session = self.machine.sessions.get(SessionId(watcher.session))
-        return session is not None and permits(acl, PERM_READ, session.identities)
+        return permits(acl, PERM_READ, watcher.final_identities if session is None else session.identities)
 
     def replies_before(self, event: TreeEvent) -> int:
         """Return how many replies a client must get before the watch event `event`, which one of its own writes caused.

@@ -50,7 +50,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     __slots__ = (
         "_dirty", "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
         "close_reason", "counters", "established_ms", "generation", "handshake", "heartbeat_pending", "input", "output", "port",
-        "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms",
+        "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms", "final_identities",
     )  # fmt: skip
     checks_writes = False  # whether each write goes through `_handle_request`, where a subclass checks the client's rights
     local_identities: Identities | None = None
@@ -66,6 +66,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.generation = self.timeout_ms = 0
         self.heartbeat_pending = False
         self.close_reason = ""
+        self.final_identities: Identities = ()
         self.input = InputBuffer()
         self.output = OutputQueue(self.counters)
         self.batcher = WriteBatcher()
@@ -385,6 +386,8 @@ class ZooKeeperConnection(asyncio.Protocol):
     def _handle_special_write(self, opcode: int, xid: int, frame: bytes) -> bool:
         """Handle a closeSession, or verify an auth request and propose its result. Return whether parsing may continue."""
         if opcode == codec.OP_CLOSE_SESSION:
+            if (session := self.service.machine.sessions.get(self.session)) is not None:
+                self.final_identities = session.identities
             self._add_writes(frame, 1)
             self.state = ENDING
             return False
