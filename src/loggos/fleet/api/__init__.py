@@ -1,0 +1,1 @@
+"""An agent's HTTP API, which the command line, the client and the proxy use."""

@@ -1,0 +1,162 @@
+"""The commands that users and agents propose to the fleet's state machine.
+
+An agent's command names its node and epoch, and is rejected once that epoch is fenced. A command that was decided on a row names
+the row's term, so that a late or duplicate one has no effect.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.base.state_machine import Command
+from loggos.base.table import Record
+from loggos.fleet.table_rows import Exit, NodeOffer
+from loggos.fleet.workloads import Pairs, QueueSpec, WorkloadSpec
+
+FLEET: Final = 6  # the state machine's id
+AGENT: Final = "agent"  # the kind of an agent's registration
+
+
+class Apply(Command, frozen=True, tag=1):
+    """Creates or updates workloads and queues, all or none. An unchanged specification makes no revision.
+
+    A batch task without a schedule runs once for each revision.
+    """
+
+    specs: tuple[WorkloadSpec, ...]
+    queues: tuple[QueueSpec, ...] = ()
+    user: str = ""
+
+
+class Scale(Command, frozen=True, tag=2):
+    """Sets a service's replicas. The autoscaler gives the workload's `term` and its `inputs`."""
+
+    name: str
+    replicas: int
+    user: str = ""
+    term: int = 0
+    inputs: Pairs = ()
+
+
+class Revert(Command, frozen=True, tag=3):
+    """Rolls a workload back to `revision`, or to the one before its current one if that is 0."""
+
+    name: str
+    revision: int = 0
+    user: str = ""
+
+
+class Stop(Command, frozen=True, tag=4):
+    """Stops a workload's tasks and schedule. With `is_removed`, its rows are dropped once its tasks have ended."""
+
+    name: str
+    is_removed: bool = False
+    user: str = ""
+
+
+class StartRun(Command, frozen=True, tag=5):
+    """Starts a run of a batch task: the one that is due at `due_wall_ms` (F9), or one by hand if that is 0. Returns its id.
+
+    `missed` lists the latest of the `missed_count` due times that passed without a run.
+    """
+
+    name: str
+    due_wall_ms: int = 0
+    term: int = 0
+    missed: tuple[int, ...] = ()
+    missed_count: int = 0
+    user: str = ""
+
+
+class SetSecret(Command, frozen=True, tag=6):
+    """Stores the next version of a secret, and makes a revision of each workload that receives it."""
+
+    name: str
+    sealed: bytes
+    user: str = ""
+
+
+class RemoveSecret(Command, frozen=True, tag=7):
+    """Removes all versions of a secret that no workload receives."""
+
+    name: str
+    user: str = ""
+
+
+class Offer(Command, frozen=True, tag=10):
+    """Announces a node's live agent, and what the node offers."""
+
+    node: int
+    epoch: int
+    offer: NodeOffer
+
+
+class Adopt(Command, frozen=True, tag=11):
+    """Takes over a task of the agent's node, before the agent starts it or renews its lease (F4)."""
+
+    node: int
+    epoch: int
+    task: int
+
+
+class Report(Command, frozen=True, tag=12):
+    """Records what the runner and the health check say about a task. A task with a `pid` has started."""
+
+    node: int
+    epoch: int
+    task: int
+    pid: int = 0
+    port: int = 0
+    is_ready: bool = False
+    health: str = ""
+    restarts: int = 0
+    oom_kills: int = 0
+    exit: Exit | None = None
+    has_ended: bool = False  # none of its processes is left, and the runner will not start it again (F7)
+
+
+class Release(Command, frozen=True, tag=13):
+    """Records that no proxy or pool that follows this node's agent has a request on a draining task (F8)."""
+
+    node: int
+    epoch: int
+    task: int
+
+
+class Assignment(Record, frozen=True):
+    """The scheduler's choice of a node for one pending task."""
+
+    task: int
+    term: int
+    node: int
+    node_epoch: int
+    reason: str
+    devices: tuple[int, ...] = ()
+
+
+class Place(Command, frozen=True, tag=14):
+    """Places tasks, all or none, if their terms and the nodes' epochs are current and they fit the nodes and the queues."""
+
+    node: int
+    epoch: int
+    assignments: tuple[Assignment, ...]
+
+
+class Evict(Command, frozen=True, tag=15):
+    """Stops a task to make space for one of higher priority. Its resources are held until it has ended."""
+
+    node: int
+    epoch: int
+    task: int
+    term: int
+    reason: str
+
+
+class Explain(Command, frozen=True, tag=16):
+    """Records why a task is pending."""
+
+    node: int
+    epoch: int
+    task: int
+    term: int
+    reason: str

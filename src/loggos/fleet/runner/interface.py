@@ -1,0 +1,129 @@
+"""What an agent can ask of a runner. The real runner is reached over a local socket, and the simulator has one of its own.
+
+Every call is idempotent by task id (safety rule F2), and raises RunnerUnavailableError if the runner cannot be reached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal, Protocol
+
+from loggos.base.errors import LoggosError
+
+Phase = Literal["preparing", "running", "backoff", "stopping", "ended"]
+Ending = Literal["exited", "stopped", "out_of_memory", "not_started", "lease_expired", "timed_out", "lost"]
+
+
+class RunnerUnavailableError(LoggosError):
+    """The runner cannot be reached. The request may or may not have taken effect."""
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """Everything that the runner needs to start a task."""
+
+    task: int
+    name: str
+    command: tuple[str, ...]
+    cpu_milli: int
+    memory_mib: int
+    processes_max: int
+    stop_ms: int
+    cpu_limit_milli: int = 0
+    prepare: tuple[str, ...] = ()  # runs once before `command`, outside the task's limits, into the task's log
+    directory: str = ""  # the working directory, which `prepare` may create; "" for an empty one of the task's own
+    environment: Mapping[str, str] = field(default_factory=dict, repr=False)
+    files: Mapping[str, bytes] = field(default_factory=dict, repr=False)  # by name, with mode 0400 in $LOGGOS_SECRETS
+    port: int | None = None  # $PORT: None for none, 0 for any free one
+    restarts: bool = False  # start the command again whenever it exits, with a capped backoff
+    run_ms: int = 0  # the longest run time, or 0
+    deadline_ms: int = 0  # by `Runner.now_ms`: when an exclusive task is dead unless its lease was renewed (F4), or 0
+    warning_ms: int = 0  # how long before the deadline it gets SIGTERM
+    bundle: str = ""  # an unpacked OCI image, which `prepare` may create; the command runs in a container of it
+
+
+@dataclass(frozen=True, slots=True)
+class LastExit:
+    """How one start of a task's command ended. `code` is the exit code, or the negative number of a signal."""
+
+    ending: Ending
+    code: int = 0
+    detail: str = ""
+    wall_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class TaskStatus:
+    """A task as the runner sees it. In the phase "ended" none of its processes is left (F7)."""
+
+    task: int
+    phase: Phase
+    pid: int = 0
+    port: int = 0
+    restarts: int = 0
+    oom_kills: int = 0
+    exit: LastExit | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RunnerStatus:
+    """A runner's tasks. `version` changes with every change to them, and also differs between two starts of the runner."""
+
+    version: int
+    limits: str  # "cgroup v2", "cgroup v1" or "polling"
+    tasks: tuple[TaskStatus, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """What a task's processes use: their CPU time over all its starts, and their present memory."""
+
+    task: int
+    cpu_ms: int
+    memory_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class LogChunk:
+    """Bytes of a task's output from `offset`, which is later than the requested one if rotation has removed some."""
+
+    offset: int
+    data: bytes
+    end: int  # the offset after the last byte that the task has written
+
+
+class Runner(Protocol):
+    """The interface of one node's runner."""
+
+    def now_ms(self) -> int:
+        """Return the time on the clock of deadlines, which also counts while the host is suspended."""
+        ...
+
+    async def status(self, after: int = 0, wait_ms: int = 0) -> RunnerStatus:
+        """Return all tasks, once the version differs from `after` or `wait_ms` have passed."""
+        ...
+
+    async def start(self, launch: Launch) -> None:
+        """Start a task, unless the runner already knows its id."""
+        ...
+
+    async def renew(self, deadlines_ms: Mapping[int, int]) -> None:
+        """Move the deadlines of exclusive tasks, by id. A task that has been warned or killed stays so."""
+        ...
+
+    async def stop(self, task: int) -> None:
+        """Send SIGTERM to a task, and SIGKILL after its `stop_ms`. An unknown task is recorded as ended, so it never starts."""
+        ...
+
+    async def forget(self, task: int) -> None:
+        """Drop an ended task from the status. Its output stays, until the space is needed."""
+        ...
+
+    async def usage(self) -> Sequence[Usage]:
+        """Return what each task that has not been forgotten uses."""
+        ...
+
+    async def read_log(self, task: int, stream: Literal["stdout", "stderr"], offset: int, size_max: int) -> LogChunk:
+        """Return a task's output from `offset`. A negative offset counts from the end."""
+        ...

@@ -1,0 +1,179 @@
+"""The rows of the fleet's state machine. A field whose name ends in `wall_ms` is for display; other times are cluster time."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from loggos.base.table import Record
+from loggos.fleet.workloads import Pairs, WorkloadSpec
+
+
+class NodeOffer(Record, frozen=True):
+    """What a node offers to tasks, after its own reservation (safety rule F10)."""
+
+    host: str  # at which other nodes reach its tasks
+    cpu_milli: int
+    memory_mib: int
+    gpus: int = 0
+    labels: Pairs = ()
+    taints: tuple[str, ...] = ()
+    limits: str = ""  # how its runner enforces limits: "cgroup v2", "cgroup v1" or "polling"
+    proxy_port: int = 0
+
+
+class FleetNode(Record, frozen=True):
+    """A node that runs tasks. `epoch` is that of its latest agent's registration."""
+
+    node: int
+    epoch: int
+    offer: NodeOffer
+    is_live: bool = False
+    down_ms: int = 0  # when its agent was fenced
+    is_draining: bool = False
+
+
+class RolloutState(IntEnum):
+    """How far a service has moved to its current revision."""
+
+    ROLLING = 0
+    DONE = 1
+    REVERTING = 2  # the revision `Workload.failed` did not get ready, and the earlier one is being restored
+    FAILED = 3  # the revision `Workload.failed` did not get ready; `Workload.revision` is an earlier one if there was any
+
+
+class Workload(Record, frozen=True):
+    """A service or batch task. Its specification is the row `(name, revision)` of the revisions."""
+
+    name: str
+    revision: int
+    term: int  # the index of the last change to this row
+    replicas: int = 0  # wanted; `scale` and the autoscaler change it without a revision
+    rollout: RolloutState = RolloutState.ROLLING
+    stable: int = 0  # the last revision whose rollout was done
+    failed: int = 0
+    failure: str = ""  # why the revision `failed` did not get ready
+    is_stopped: bool = False
+    due_wall_ms: int = 0  # the due time of a schedule's last run
+
+
+class Revision(Record, frozen=True):
+    """One specification of a workload, and the user who applied it."""
+
+    workload: str
+    number: int
+    spec: WorkloadSpec
+    user: str = ""
+    wall_ms: int = 0
+
+
+class RunState(IntEnum):
+    """The state of one run of a batch task."""
+
+    ACTIVE = 0
+    SUCCEEDED = 1
+    FAILED = 2
+    STOPPED = 3
+    SKIPPED = 4  # it was due while the previous run of an exclusive task was active
+
+
+class Run(Record, frozen=True):
+    """One run of a batch task, which consists of `count` tasks and their retries."""
+
+    id: int
+    workload: str
+    revision: int
+    state: RunState = RunState.ACTIVE
+    due_wall_ms: int = 0  # 0 unless a schedule started it
+    began_wall_ms: int = 0
+    ended_wall_ms: int = 0
+
+
+class TaskState(IntEnum):
+    """The states of a task, in the order in which it passes them. From PLACED to STOPPING it holds its resources."""
+
+    PENDING = 0
+    PLACED = 1  # its node is building its environment, or starting it
+    RUNNING = 2
+    DRAINING = 3  # unpublished; the proxies are finishing their requests to it
+    STOPPING = 4
+    ENDED = 5
+
+
+class Cause(IntEnum):
+    """Why a task, or one start of its command, ended."""
+
+    EXITED = 0
+    STOPPED = 1
+    OUT_OF_MEMORY = 2
+    NOT_STARTED = 3  # a missing program, a failed build, a port clash
+    LEASE_EXPIRED = 4
+    TIMED_OUT = 5
+    EVICTED = 6
+    LOST = 7  # with its node or its runner
+
+
+class Exit(Record, frozen=True):
+    """How a task's command ended. `code` is its exit code, or the negative number of the signal that killed it."""
+
+    cause: Cause
+    code: int = 0
+    detail: str = ""  # for people, such as the last line of a failed build
+    wall_ms: int = 0
+
+
+class Task(Record, frozen=True):
+    """One replica of a service, or one attempt at one task of a run. It never moves: a successor has another id."""
+
+    id: int
+    workload: str
+    revision: int
+    term: int  # the index of the last change of `state`
+    state: TaskState = TaskState.PENDING
+    run: int = 0
+    number: int = 0  # within its run
+    attempt: int = 0
+    replaces: int = 0  # the task whose successor it is
+    wanted_node: int = 0  # the only node on which it may run, or 0 for any
+    node: int = 0
+    devices: tuple[int, ...] = ()
+    token: int = 0  # the index that placed it, which is its fencing token (F2)
+    epoch: int = 0  # of the agent that has adopted it (F4)
+    reason: str = ""  # why it is on its node, or why it is pending
+    port: int = 0
+    pid: int = 0
+    is_ready: bool = False
+    health: str = ""  # why it is not ready
+    restarts: int = 0
+    oom_kills: int = 0  # of any of its processes
+    exit: Exit | None = None  # of its last start; final once it has ENDED
+    doubted_ms: int = 0  # when its node's silence was recorded (F5), or 0
+    released_by: tuple[int, ...] = ()  # the nodes whose proxies have no request on it, while it is DRAINING (F8)
+    since_ms: int = 0  # when it entered `state`
+    created_wall_ms: int = 0
+    started_wall_ms: int = 0
+
+    @property
+    def is_published(self) -> bool:
+        """Whether clients may send requests to it."""
+        return self.state is TaskState.RUNNING and self.is_ready
+
+
+class Secret(Record, frozen=True):
+    """One version of a secret, encrypted with the cluster's key."""
+
+    name: str
+    version: int
+    sealed: bytes
+    user: str = ""
+    wall_ms: int = 0
+
+
+class Change(Record, frozen=True):
+    """An entry in a workload's bounded history, such as a revert or a scaling decision with its inputs."""
+
+    id: int
+    workload: str
+    wall_ms: int
+    what: str
+    user: str = ""
+    inputs: Pairs = ()

@@ -1,0 +1,140 @@
+"""What a user asks the fleet to run: the specifications of services, tasks and queues, as they are stored on the log.
+
+A *workload* is a service, or a batch task that runs once or on a schedule. A record's defaults are zero values (base/table.py),
+so the defaults that users see are filled in when a fleet file is read.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from loggos.base.table import Record
+
+PROXY: Final = "proxy"  # the built-in service that runs `loggos proxy` on every node
+DEFAULT_QUEUE: Final = "default"
+READY_TCP: Final = "tcp"  # a replica is ready once its port accepts connections
+
+Pairs = tuple[tuple[str, str], ...]  # names and values, sorted by name
+Amounts = tuple[tuple[str, int], ...]  # "cpu_milli", "memory_mib" or "gpu_milli" and an amount, sorted by name
+
+
+class Kind(IntEnum):
+    """Whether a workload runs until it is stopped, or until its command exits."""
+
+    SERVICE = 0
+    TASK = 1
+
+
+class Signal(IntEnum):
+    """The measurement by which a service is scaled."""
+
+    CPU = 0  # in thousandths of a core
+    REQUESTS = 1  # in flight, as the proxies count them
+    LAG = 2  # records that a consumer group has not yet committed
+
+
+class Autoscale(Record, frozen=True):
+    """Keeps a service at `ceil(total demand / target)` replicas, between `replicas_min` and `replicas_max`."""
+
+    signal: Signal
+    target: int  # per replica, in the signal's unit
+    replicas_min: int
+    replicas_max: int
+    group: str = ""  # the consumer group, for Signal.LAG
+
+
+class Code(Record, frozen=True):
+    """The uploaded folder in which a workload runs. Both fields are SHA-256 digests in hexadecimal."""
+
+    archive: str
+    lock: str = ""  # of the locked requirements in the archive, or "" if it has none
+
+
+class Image(Record, frozen=True):
+    """An OCI image archive in Loggos files, with its SHA-256 digest at the time when it was submitted."""
+
+    path: str
+    sha256: str
+
+
+class SecretRef(Record, frozen=True):
+    """A secret that a workload receives. The state machine replaces the version 0 by the current one."""
+
+    name: str
+    version: int = 0
+
+
+class LabelConstraint(Record, frozen=True):
+    """A requirement on a node's label. `test` is a value of the scheduler's `Match`, such as "=" or "in"."""
+
+    label: str
+    test: str
+    values: tuple[str, ...] = ()
+
+
+class Resources(Record, frozen=True):
+    """What each task of a workload reserves. Memory and processes are also limits, whereas CPU is a weight."""
+
+    cpu_milli: int
+    memory_mib: int
+    processes_max: int
+    cpu_limit_milli: int = 0  # a quota, or 0 for none
+    gpus: int = 0
+
+
+class Timing(Record, frozen=True):
+    """How long each step in the life of a workload's tasks may take."""
+
+    start_ms: int  # from the start of the command until it is ready; a revision that takes longer is reverted
+    drain_ms: int  # for the proxies to finish their requests to a replica
+    stop_ms: int  # from SIGTERM to SIGKILL
+    replace_ms: int  # from the loss of a node's agent until its ordinary tasks are replaced
+    lease_ms: int  # of an exclusive task
+    run_ms: int = 0  # the longest run time of a batch task, or 0 for no limit
+
+
+class WorkloadSpec(Record, frozen=True):
+    """One revision of a service or batch task. The agent sets PORT for services, and for batch tasks with `needs_port`."""
+
+    name: str
+    kind: Kind
+    command: tuple[str, ...]  # the program and its arguments; empty for an image's own
+    resources: Resources
+    timing: Timing
+    count: int = 0  # the replicas of a service, or the tasks in each run of a batch task
+    is_exclusive: bool = False  # a singleton, or a batch task whose runs must not overlap
+    is_on_every_node: bool = False  # one replica on each node that meets the constraints; `count` is ignored
+    code: Code | None = None
+    image: Image | None = None
+    environment: Pairs = ()
+    secrets: tuple[SecretRef, ...] = ()
+    roles: tuple[str, ...] = ()  # of each task's own user
+    may_submit: bool = False  # its tasks may submit tasks, with the rights of the user who applied it
+    port: int = 0  # a fixed port, or 0 for any free one
+    needs_port: bool = False
+    ready: str = ""  # an HTTP path, READY_TCP, or "" if a replica is ready once it has stayed up for a moment
+    routes: tuple[str, ...] = ()  # the host names that the proxy routes to the service
+    policy: str = ""  # the proxy's balancing policy, or "" for its default
+    autoscale: Autoscale | None = None
+    queue: str = ""  # "" is DEFAULT_QUEUE
+    priority: int = 0
+    is_gang: bool = False  # all tasks of a run start together, or none does
+    constraints: tuple[LabelConstraint, ...] = ()
+    tolerates: tuple[str, ...] = ()
+    spread: str = ""  # the label over whose values replicas are spread where possible, or "" for nodes
+    cron: str = ""
+    zone: str = ""  # of `cron`; "" is UTC
+    retries: int = 0  # of a batch task that failed. One that was lost or evicted is retried regardless
+    is_temporary: bool = False  # submitted by `loggos run` or `loggos job submit`, and dropped some time after it has ended
+    parent: str = ""  # a batch workload whose end also stops this one
+
+
+class QueueSpec(Record, frozen=True):
+    """A queue that shares the fleet with its siblings in proportion to `weight`. The fields are those of the scheduler's."""
+
+    name: str
+    weight: int
+    guaranteed: Amounts = ()
+    limit: Amounts = ()
+    parent: str = ""
