@@ -1,0 +1,57 @@
+"""Turns a task and its specification into the `Launch` for the runner.
+
+`first_launch` has what follows from the rows alone. Launch steps then add what takes time or I/O: code, credentials, an image.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.runner.interface import Launch
+from loggos.fleet.table_rows import Task
+from loggos.fleet.workloads import PROXY, Kind, WorkloadSpec
+
+WARNINGS_PER_LEASE: Final = 15  # an exclusive task gets SIGTERM this fraction of its lease before it is killed
+
+# A step runs after the task's Adopt was committed. It may run again until the runner has the task, and may be cancelled.
+LaunchStep = Callable[[Task, WorkloadSpec, Launch], Awaitable[Launch]]
+
+
+class LaunchError(LoggosError):
+    """A launch step cannot prepare a task. The task ends as not started, unless the cause `is_passing` and goes away in time."""
+
+    def __init__(self, message: str, *, is_passing: bool = False) -> None:
+        super().__init__(message)
+        self.is_passing = is_passing
+
+
+def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: Mapping[str, str], proxy_port: int) -> Launch:
+    """Return the launch of one of `count` tasks, without a lease. `node_environment` has the variables of all tasks on the node."""
+    is_service = spec.kind is Kind.SERVICE
+    port = proxy_port if spec.name == PROXY else spec.port
+    own = {
+        "LOGGOS_TASK": str(task.id),
+        "LOGGOS_TASK_NUMBER": str(task.number),
+        "LOGGOS_TASK_COUNT": str(count),
+        "LOGGOS_WORKLOAD": spec.name,
+        "LOGGOS_TOKEN": str(task.token),
+    }
+    if task.devices:
+        own["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, task.devices))
+    return Launch(
+        task=task.id,
+        name=spec.name,
+        command=spec.command,
+        cpu_milli=spec.resources.cpu_milli,
+        memory_mib=spec.resources.memory_mib,
+        processes_max=spec.resources.processes_max,
+        cpu_limit_milli=spec.resources.cpu_limit_milli,
+        stop_ms=spec.timing.stop_ms,
+        environment={**node_environment, **dict(spec.environment), **own},
+        port=port if is_service or spec.needs_port or port else None,
+        restarts=is_service,
+        run_ms=spec.timing.run_ms,
+        warning_ms=spec.timing.lease_ms // WARNINGS_PER_LEASE if spec.is_exclusive else 0,
+    )

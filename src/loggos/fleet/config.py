@@ -1,0 +1,53 @@
+"""The [fleet] section of a node's configuration."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+BUILT_IN_LABELS: Final = ("node", "rack", "zone", "region")  # taken from the node's id and its [place]
+Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
+NonNegative = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The [fleet] section of the configuration. A node with this section runs services and tasks."""
+
+    port: Port = 2188
+    """The port of the fleet's HTTP API. 0 picks a free port."""
+    proxy_port: Port = 8000
+    """The port at which the proxy serves the services that have a route. 0 picks a free port."""
+    directory: str = ""
+    """The runner's directory, with the code and the logs of tasks. It must be outside the data directory. By default it is the
+    data directory's name with "-fleet" appended."""
+    runner: Literal["agent", "external"] = "agent"
+    """Who starts the runner: the node's agent, or something else that runs `loggos runner`, such as systemd."""
+    cpu: Annotated[float, msgspec.Meta(ge=0, le=100_000)] = 0.0
+    """The cores that tasks may reserve. 0 means those of the machine or its cgroup, less a reservation for the node."""
+    memory_mib: NonNegative = 0
+    """The memory that tasks may reserve. 0 means that of the machine or its cgroup, less a reservation for the node."""
+    gpus: NonNegative = 0
+    """The number of GPUs that tasks may reserve."""
+    labels: dict[str, str] = {}
+    """Labels that placement constraints can refer to. The labels node, rack, zone and region come from `id` and [place]."""
+    taints: tuple[str, ...] = ()
+    """Only workloads that tolerate all of these run on this node."""
+    task_ports: tuple[Port, Port] = (12_000, 19_999)
+    """The first and the last port that tasks are given. Keep them below the ports of outgoing connections."""
+    owner_pid: NonNegative = 0
+    """A runner that the agent starts ends its tasks and exits when this process does. `loggos up` sets it."""
+
+    def __post_init__(self) -> None:
+        """Raise ValueError for settings that contradict each other or the node's own."""
+        if not 0 < self.task_ports[0] <= self.task_ports[1]:
+            raise ValueError(
+                f"fleet.task_ports is {list(self.task_ports)}: write a first and a last port, such as [12000, 19999]"
+            )
+        for name in BUILT_IN_LABELS:
+            if name in self.labels:
+                raise ValueError(f"fleet.labels has {name}, which comes from the node's id or [place]: remove it")
+
+    def directory_beside(self, data: str) -> str:
+        """Return the runner's directory for a node with the data directory `data`."""
+        return self.directory or f"{data.rstrip('/')}-fleet"
