@@ -45,6 +45,10 @@ class AgentContext(Protocol):
     def is_scheduler(self) -> bool:
         """Whether this is the live agent with the lowest epoch, which places tasks, starts schedules and scales services."""
 
+    def client_addresses(self) -> list[str]:
+        """Return the addresses for ZooKeeper clients of the nodes that have an agent, this node's first."""
+        ...
+
     async def propose(self, command: Command) -> Outcome | None:
         """Propose a command to the fleet, and return its outcome, or None if that is unknown or there is no leader."""
         ...

@@ -28,7 +28,7 @@ class LaunchError(LoggosError):
 
 
 def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: Mapping[str, str], proxy_port: int) -> Launch:
-    """Return the launch of one of `count` tasks, without a lease. `node_environment` has the variables of all tasks on the node."""
+    """Return the launch of one of `count` tasks, without a lease. `node_environment` is common to all tasks of the node."""
     is_service = spec.kind is Kind.SERVICE
     port = proxy_port if spec.name == PROXY else spec.port
     own = {
