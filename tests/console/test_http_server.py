@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from loggos.console.http_server import ConsoleResponse, ConsoleServer, Page
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run as run_loop
 from loggos.node.config import NodeConfig
+from loggos.node.http_server import HttpResponse, HttpServer, Page
 from loggos.node.origin_check import OriginCheck
 
 ROOM = 3
@@ -28,16 +28,16 @@ async def ask(port: int, request: bytes) -> bytes:
 
 
 PAGES: dict[str, Page] = {
-    "/": lambda _: ConsoleResponse("text/plain", b"first\n"),
-    "/health": lambda _: ConsoleResponse("text/plain", b"well\n"),
-    "/ill": lambda _: ConsoleResponse("text/plain", b"ill\n", 503),
-    "/all/": lambda request: ConsoleResponse("text/plain", f"{request.path} {request.accept}\n".encode()),
+    "/": lambda _: HttpResponse("text/plain", b"first\n"),
+    "/health": lambda _: HttpResponse("text/plain", b"well\n"),
+    "/ill": lambda _: HttpResponse("text/plain", b"ill\n", 503),
+    "/all/": lambda request: HttpResponse("text/plain", f"{request.path} {request.accept}\n".encode()),
 }
 
 
-async def serve(directory: Path, refused: list[str]) -> tuple[HostEnvironment, ConsoleServer, int]:
+async def serve(directory: Path, refused: list[str]) -> tuple[HostEnvironment, HttpServer, int]:
     world = HostEnvironment(directory)
-    console = ConsoleServer(PAGES, ROOM, lambda: refused.append("one"), OriginCheck(CONFIG))
+    console = HttpServer(PAGES, ROOM, lambda: refused.append("one"), OriginCheck(CONFIG))
     return world, console, await console.listen(world.network, "127.0.0.1", 0)
 
 
@@ -89,7 +89,7 @@ def test_a_malformed_body_is_refused(method: bytes, tmp_path: Path) -> None:
 
 
 def test_a_path_of_many_parts_finds_its_folder() -> None:
-    console = ConsoleServer(PAGES)
+    console = HttpServer(PAGES)
     assert console.page("/all" + "/" * 10_000) is PAGES["/all/"]
     assert console.page("/" * 10_000) is None
 

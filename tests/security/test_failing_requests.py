@@ -12,9 +12,9 @@ from loggos.app.erasure.messages import RemoveValues, Request, decode
 from loggos.app.erasure.worker import ErasureWorker
 from loggos.base.errors import StorageError
 from loggos.bench.micro.slot import MemoryEnvironment, MemoryNetwork
-from loggos.console.http_server import ConsoleServer
 from loggos.files.webhdfs.http import HttpConnection, HttpResponse
 from loggos.host.environment import HostEnvironment
+from loggos.node.http_server import HttpServer
 from loggos.node.wire import FrameReader
 from tests.console.test_http_server import ask
 from tests.coordination.raw_client import in_loop
@@ -41,7 +41,7 @@ async def exchange(directory, listen, request):
 @pytest.mark.parametrize("method", [b"POST", b"HEAD"])
 def test_the_console_answers_500(method, tmp_path, caplog):
     async def listen(env):
-        console = ConsoleServer({}, gate=SimpleNamespace(spawner=env.spawner, intercepts=lambda request: True, respond=fail))
+        console = HttpServer({}, gate=SimpleNamespace(spawner=env.spawner, intercepts=lambda request: True, respond=fail))
         return console, await console.listen(env.network, "127.0.0.1", 0)
 
     response = asyncio.run(exchange(tmp_path, listen, method + b" /page HTTP/1.1\r\nhost: x\r\n\r\n"))

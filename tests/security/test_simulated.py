@@ -11,9 +11,9 @@ from loggos.app.access import NodeTls
 from loggos.app.build import Components
 from loggos.base.errors import ConfigError
 from loggos.base.limits import MEMBERS_REQUESTS_MAX
-from loggos.console.authorization import API_PATH, JSON, Gateway
-from loggos.console.http_server import ConsoleRequest
+from loggos.console.authorization import Gateway
 from loggos.node.config import SecurityConfig
+from loggos.node.http_server import API_PATH, JSON, HttpRequest
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.security.access import Client
 from loggos.security.basic_auth import format_basic
@@ -55,7 +55,7 @@ class Cluster(SimCluster):
         await self.run("n1", lambda node: node.security.change(command))
 
     async def status_of(self, name, user, route="users/list", body=b""):
-        request = ConsoleRequest(API_PATH + route, "", "POST", format_basic(user, "secret"), JSON, body, CLIENT)
+        request = HttpRequest(API_PATH + route, "", "POST", format_basic(user, "secret"), JSON, body, CLIENT)
         return (await self.run(name, lambda node: Gateway(node).respond(request, None, lambda: None))).status
 
 

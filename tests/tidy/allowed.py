@@ -51,7 +51,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/streams/kafka/secure_server.py", "SecureKafkaServer._answer_raw_token"): "the same, for a bare SASL message",
     ("src/loggos/coordination/zookeeper/secured.py", "SecuredConnection._fail_slowly"): "the same, for a ZooKeeper sign-in",
     ("src/loggos/files/webhdfs/http.py", "HttpConnection._serve"): "the same, for a response that is being sent",
-    ("src/loggos/console/http_server.py", "_Connection._respond_later"): "supervision: what fails is answered with 500, logged",
+    ("src/loggos/node/http_server.py", "_Connection._respond_later"): "supervision: what fails is answered with 500, logged",
     ("src/loggos/app/backup/source.py", "BackupSource._respond"): "supervision: a read that fails is refused, and logged",
     ("src/loggos/app/erasure/worker.py", "ErasureWorker._run"): "supervision: a step that fails makes the erasure incomplete",
     (

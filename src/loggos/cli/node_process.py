@@ -25,7 +25,6 @@ from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIM
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.ports import check_ports_free
 from loggos.console.authorization import Gateway
-from loggos.console.http_server import ConsoleServer
 from loggos.console.routes import console_pages
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.disk import make_directory
@@ -35,6 +34,7 @@ from loggos.host.loop import disable_full_gc, freeze_gc, run
 from loggos.host.signals import stop_signals
 from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import has_retired_log
+from loggos.node.http_server import HttpServer
 from loggos.node.origin_check import OriginCheck
 from loggos.node.startup import check_data_directory
 
@@ -114,7 +114,7 @@ class NodeProcess:
         node = Node(self.config, self._env, self.log, self.fatal, self._components or Components(), limits)
         node.member.may_start_empty = not await has_retired_log(self._env.disk)
         refused = lambda: node.member.metrics.count("console_connections_refused")
-        console = ConsoleServer(console_pages(node), limits.console, refused, OriginCheck(self.config), Gateway(node))
+        console = HttpServer(console_pages(node), limits.console, refused, OriginCheck(self.config), Gateway(node))
         starting = self._env.spawner.spawn(self._start(node, console), "start")
         await self._stop.wait()
         if self.exit_code != EXIT_OK:
@@ -140,7 +140,7 @@ class NodeProcess:
             )
         return limits
 
-    async def _start(self, node: Node, console: ConsoleServer) -> None:
+    async def _start(self, node: Node, console: HttpServer) -> None:
         disable_full_gc()
         try:
             await console.listen(node.env.network, self.config.host, self.config.ports.console)

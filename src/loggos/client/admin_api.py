@@ -6,6 +6,7 @@ import http.client
 import socket
 import ssl
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Any, Final
 
 import msgspec
@@ -23,8 +24,8 @@ from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
 
 CONNECT_TIMEOUT_S: Final = 5.0
 CALL_TIMEOUT_S: Final = 30.0
-_NOT_READY: Final = 503  # the node did nothing, so another one can be asked
-_OUTCOME_UNKNOWN: Final = 504
+NOT_READY: Final = 503  # the node did nothing, so another one can be asked
+OUTCOME_UNKNOWN: Final = 504
 
 
 class AdminError(LoggosError):
@@ -59,17 +60,19 @@ class AdminClient:
         """
         reasons: dict[str, str] = {}
         unreachable = 0
+        credentials = format_basic(self.profile.user, self.profile.secret) if self.profile is not None else ""
         for address in sorted(self.consoles, key=lambda each: each != self._last_served):
             try:
-                connection = self._connect(address)
+                connection = open_connection(address, self._context)
             except OSError as error:
                 reasons[address] = describe_connect_error(error)
                 unreachable += not isinstance(error, ssl.SSLError)
                 continue
-            status, result = self._exchange(connection, route, msgspec.json.encode(arguments), timeout_s)
-            if status == _NOT_READY:
+            with closing(connection):
+                status, result = post(connection, route, msgspec.json.encode(arguments), credentials, timeout_s)
+            if status == NOT_READY:
                 reasons[address] = result
-            elif status == _OUTCOME_UNKNOWN:
+            elif status == OUTCOME_UNKNOWN:
                 raise OutcomeUnknown(result)
             elif status != http.client.OK:
                 raise AdminError(result, status)
@@ -77,45 +80,45 @@ class AdminClient:
                 self._last_served = address
                 return result
         hint = ". Start a node, or name one that runs with --console" if unreachable == len(reasons) else ""
-        raise ConnectError(f"cannot use the admin API at {_by_reason(reasons) or 'any address'}{hint}")
-
-    def _connect(self, address: str) -> http.client.HTTPConnection:
-        try:
-            host, port = split_address(address)
-        except ValueError:
-            raise ConfigError(f"the console address {address!r} is not host:port: write for example 127.0.0.1:8080") from None
-        connection = http.client.HTTPConnection(host, port)
-        connection.sock = socket.create_connection((host, port), CONNECT_TIMEOUT_S)
-        if self._context is not None:
-            connection.sock = self._context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
-        return connection
-
-    def _exchange(self, connection: http.client.HTTPConnection, route: str, body: bytes, timeout_s: float) -> tuple[int, Any]:
-        """POST `body` to the admin API endpoint `route`, and close the connection.
-
-        Return the HTTP status, together with the decoded result or the server's error message.
-        """
-        headers = {"Content-Type": "application/json"}
-        if self.profile is not None:
-            headers["Authorization"] = format_basic(self.profile.user, self.profile.secret)
-        try:
-            connection.sock.settimeout(timeout_s)
-            connection.request("POST", f"/api/v1/{route}", body, headers)
-            response = connection.getresponse()
-            data = response.read()
-        except (OSError, http.client.HTTPException) as error:
-            raise OutcomeUnknown(f"{connection.host}:{connection.port} did not respond to {route}: {error}") from None
-        finally:
-            connection.close()
-        if data.startswith(b"This port requires TLS") and response.status == http.client.BAD_REQUEST:
-            return http.client.UNAUTHORIZED, f"cannot connect to {connection.host}:{connection.port}: {NEEDS_PROFILE}"
-        is_json = response.getheader("content-type") == "application/json"
-        if response.status == http.client.OK:
-            return response.status, msgspec.json.decode(data) if is_json else data
-        return response.status, msgspec.json.decode(data)["error"] if is_json else data[:300].decode(errors="replace").strip()
+        raise ConnectError(f"cannot use the admin API at {describe_failures(reasons) or 'any address'}{hint}")
 
 
-def _by_reason(reasons: dict[str, str]) -> str:
+def open_connection(address: str, context: ssl.SSLContext | None) -> http.client.HTTPConnection:
+    """Connect to an API of a node, with TLS if there is a `context`. Raises OSError."""
+    try:
+        host, port = split_address(address)
+    except ValueError:
+        raise ConfigError(f"the console address {address!r} is not host:port: write for example 127.0.0.1:8080") from None
+    connection = http.client.HTTPConnection(host, port)
+    connection.sock = socket.create_connection((host, port), CONNECT_TIMEOUT_S)
+    connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if context is not None:
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
+    return connection
+
+
+def post(connection: http.client.HTTPConnection, route: str, body: bytes, credentials: str, timeout_s: float) -> tuple[int, Any]:
+    """POST `body` to the API endpoint `route`, with `credentials` as the Authorization header unless they are empty.
+
+    Return the HTTP status, together with the decoded result or the server's error message. Raises OutcomeUnknown.
+    """
+    headers = {"Content-Type": "application/json"} | ({"Authorization": credentials} if credentials else {})
+    try:
+        connection.sock.settimeout(timeout_s)
+        connection.request("POST", f"/api/v1/{route}", body, headers)
+        response = connection.getresponse()
+        data = response.read()
+    except (OSError, http.client.HTTPException) as error:
+        raise OutcomeUnknown(f"{connection.host}:{connection.port} did not respond to {route}: {error}") from None
+    if data.startswith(b"This port requires TLS") and response.status == http.client.BAD_REQUEST:
+        return http.client.UNAUTHORIZED, f"cannot connect to {connection.host}:{connection.port}: {NEEDS_PROFILE}"
+    is_json = response.getheader("content-type") == "application/json"
+    if response.status == http.client.OK:
+        return response.status, msgspec.json.decode(data) if is_json else data
+    return response.status, msgspec.json.decode(data)["error"] if is_json else data[:300].decode(errors="replace").strip()
+
+
+def describe_failures(reasons: dict[str, str]) -> str:
     """Return the failures at several addresses as one line, in which each reason appears once."""
     addresses: dict[str, list[str]] = {}
     for address, reason in reasons.items():

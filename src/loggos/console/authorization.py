@@ -11,20 +11,26 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-import msgspec
-
 from loggos.app.build import Node
 from loggos.app.proposals import OutcomeUnknownError
 from loggos.base.errors import ConfigError, NotReadyError, OverloadedError
 from loggos.base.state_machine import CommandRejectedError
 from loggos.console.api.calls import ApiError, Call, Right
-from loggos.console.http_server import ConsoleRequest, ConsoleResponse, Page
+from loggos.node.http_server import (
+    API_PATH,
+    HttpError,
+    HttpRequest,
+    HttpResponse,
+    Page,
+    decode_arguments,
+    error_response,
+    require_json_post,
+    result_response,
+)
 from loggos.security.access import SignInError
 from loggos.security.basic_auth import parse_basic
 from loggos.security.grants import CLUSTER_NAME, Operation, Principal, ResourceType
 
-API_PATH: Final = "/api/v1/"
-JSON: Final = "application/json"
 CATCH_UP_TIMEOUT_S: Final = 5.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
 _OPEN_COMMANDS: Final = ("ruok", "isro", "is_read_only", "srvr", "server_stats")
 _OPEN_PAGES: Final = {"/health", "/live", *(f"/commands/{name}" for name in _OPEN_COMMANDS)}
@@ -51,13 +57,13 @@ class Gateway:
         self._access = node.access
         self.spawner = node.env.spawner
 
-    def intercepts(self, request: ConsoleRequest) -> bool:
+    def intercepts(self, request: HttpRequest) -> bool:
         """Return whether an HTTP request must be authorized: it calls the admin API, or asks for a page that needs a user."""
         if request.path.startswith(API_PATH):
             return True
         return self._access.is_enforced and page_right(request.path) is not Right.ANYONE
 
-    async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:
+    async def respond(self, request: HttpRequest, page: Page, admitted: Callable[[], None]) -> HttpResponse:
         """Authorize an HTTP request, and return the result of its admin API call, the page that `page` renders, or an error.
 
         For an API call, `admitted` is called once the client is authorized, to turn off the connection's timeout.
@@ -67,27 +73,25 @@ class Gateway:
                 await self._admit(request, page_right(request.path))
                 return page(request)
             return await self._call(request, admitted)
-        except ApiError as error:
-            return _error(error, error.status)
+        except (ApiError, HttpError) as error:
+            return error_response(error, error.status)
         except SignInError as error:
-            return _error(error, 401)
+            return error_response(error, 401)
         except (CommandRejectedError, ConfigError) as error:
-            return _error(error, 409)
+            return error_response(error, 409)
         except OutcomeUnknownError as error:
-            return _error(error, 504)
+            return error_response(error, 504)
         except (NotReadyError, OverloadedError) as error:
-            return _error(error, 503)
+            return error_response(error, 503)
 
-    async def _call(self, request: ConsoleRequest, admitted: Callable[[], None]) -> ConsoleResponse:
+    async def _call(self, request: HttpRequest, admitted: Callable[[], None]) -> HttpResponse:
         from loggos.console.api.routes import ROUTES  # imported late, to keep the node's start fast
 
         name = request.path.removeprefix(API_PATH)
         route = ROUTES.get(name)
         if route is None:
             raise ApiError(f"this node has no route {name[:80]!r}: use the same Loggos version for the command and the node", 404)
-        # A web page cannot send this content type to another site without that site's consent.
-        if request.method != "POST" or request.content_type.partition(";")[0].strip().lower() != JSON:
-            raise ApiError(f"a call is a POST with the content type {JSON}", 405 if request.method != "POST" else 415)
+        require_json_post(request)
         if self._access.is_enabled and not request.client.is_encrypted and self._node.config.security.secrets:
             raise ApiError("the admin API of a secured node requires TLS: use https://", 403)
         if self._node.member.replica is None and route.right is not Right.ANYONE:
@@ -97,18 +101,8 @@ class Gateway:
         principal = await self._admit(request, route.right)
         if route.right is not Right.ANYONE:
             admitted()
-        try:
-            arguments = msgspec.json.decode(request.body or b"{}", type=route.arguments)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise ApiError(f"invalid arguments for {name}: {error}") from None
-        try:
-            msgspec.msgpack.encode(arguments)  # as log commands and messages between nodes are encoded
-        except OverflowError:
-            raise ApiError(f"invalid arguments for {name}: a number has more than 64 bits") from None
-        result = await route.handler(Call(self._node, principal, request.client, admitted), arguments)
-        if isinstance(result, bytes):
-            return ConsoleResponse("application/octet-stream", result)
-        return ConsoleResponse(JSON, msgspec.json.encode(result))
+        arguments = decode_arguments(request, route.arguments)
+        return result_response(await route.handler(Call(self._node, principal, request.client, admitted), arguments))
 
     async def _require_current_users(self) -> None:
         """Wait until this node has applied the latest changes of users. Raises NotReadyError if it cannot.
@@ -123,7 +117,7 @@ class Gateway:
                     return
         raise NotReadyError("this node has not caught up with the leader: try again, or use another node")
 
-    async def _admit(self, request: ConsoleRequest, right: Right) -> Principal:
+    async def _admit(self, request: HttpRequest, right: Right) -> Principal:
         """Return the client's identity. Raises SignInError or ApiError if it lacks the right."""
         access = self._access
         if right is Right.ANYONE:
@@ -141,7 +135,3 @@ class Gateway:
             access.record_denial(principal, request.method, request.path, request.client)
             raise ApiError(f"user {principal.name} may not use {request.path}: it needs {right.value}", 403)
         return principal
-
-
-def _error(error: Exception, status: int) -> ConsoleResponse:
-    return ConsoleResponse(JSON, msgspec.json.encode({"error": str(error)}) + b"\n", status)

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from loggos.console.http_server import ConsoleResponse
+from loggos.node.http_server import HttpResponse
 
 TEXT: Final = "text/plain; charset=utf-8"
 
 
-def service_health(status: Mapping[str, Any], has_leader: bool) -> ConsoleResponse:
+def service_health(status: Mapping[str, Any], has_leader: bool) -> HttpResponse:
     """Return HTTP 200 if a node can serve streams and files, and otherwise 503 with the reason.
 
     `status` is the node's `/status` document. If the child process that runs those services keeps crashing, the node is not
@@ -26,5 +26,5 @@ def service_health(status: Mapping[str, Any], has_leader: bool) -> ConsoleRespon
     elif not status.get("data_process_serves"):
         reason = "the data process is starting, or does not respond"
     else:
-        return ConsoleResponse(TEXT, b"serving\n")
-    return ConsoleResponse(TEXT, f"not serving: {reason}\n".encode(), 503)
+        return HttpResponse(TEXT, b"serving\n")
+    return HttpResponse(TEXT, f"not serving: {reason}\n".encode(), 503)

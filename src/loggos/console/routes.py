@@ -11,8 +11,8 @@ from urllib.parse import unquote
 from loggos.app.build import Node
 from loggos.console import zookeeper_commands
 from loggos.console.health import TEXT, service_health
-from loggos.console.http_server import ConsoleRequest, ConsoleResponse, Page
 from loggos.console.overview import render_overview
+from loggos.node.http_server import HttpRequest, HttpResponse, Page
 
 WHY: Final = "/why/"
 OPENMETRICS: Final = "application/openmetrics-text"
@@ -21,34 +21,34 @@ OPENMETRICS: Final = "application/openmetrics-text"
 def console_pages(node: Node) -> dict[str, Page]:
     """Return the request handlers of a node's HTTP console, by URL path."""
 
-    def metrics(request: ConsoleRequest) -> ConsoleResponse:
+    def metrics(request: HttpRequest) -> HttpResponse:
         """Return OpenMetrics, or Prometheus's older text format if the client accepts only that."""
         from prometheus_client import ProcessCollector  # imported late, to keep the node's start fast
 
         process = ProcessCollector(registry=None)  # memory, CPU time and descriptors; empty without /proc
         render = node.member.metrics.render
         if "text/plain" in request.accept and OPENMETRICS not in request.accept:
-            return ConsoleResponse("text/plain; version=0.0.4; charset=utf-8", render(process, as_text=True))
-        return ConsoleResponse(f"{OPENMETRICS}; version=1.0.0; charset=utf-8", render(process))
+            return HttpResponse("text/plain; version=0.0.4; charset=utf-8", render(process, as_text=True))
+        return HttpResponse(f"{OPENMETRICS}; version=1.0.0; charset=utf-8", render(process))
 
-    def overview(_: ConsoleRequest) -> ConsoleResponse:
-        return ConsoleResponse("text/html; charset=utf-8", render_overview(node.status(), node.is_serving).encode())
+    def overview(_: HttpRequest) -> HttpResponse:
+        return HttpResponse("text/html; charset=utf-8", render_overview(node.status(), node.is_serving).encode())
 
-    def health(_: ConsoleRequest) -> ConsoleResponse:
+    def health(_: HttpRequest) -> HttpResponse:
         """Answer the readiness probe. The status code carries the result, because load balancers ignore the body."""
         if node.is_serving:
-            return ConsoleResponse(TEXT, b"serving\n")
-        return ConsoleResponse(TEXT, b"not serving\n", 503)
+            return HttpResponse(TEXT, b"serving\n")
+        return HttpResponse(TEXT, b"not serving\n", 503)
 
-    def live(_: ConsoleRequest) -> ConsoleResponse:
+    def live(_: HttpRequest) -> HttpResponse:
         """Answer the liveness probe. It succeeds without a leader too, because a restart would only delay the election."""
-        return ConsoleResponse(TEXT, b"alive\n")
+        return HttpResponse(TEXT, b"alive\n")
 
-    def why(request: ConsoleRequest) -> ConsoleResponse:
+    def why(request: HttpRequest) -> HttpResponse:
         """Explain the state of a consumer group or partition: /why/group/NAME or /why/topic/NAME/PARTITION."""
         words = [unquote(word) for word in request.path.removeprefix(WHY).split("/")]
         lines = [line for service in node.services for line in service.explain(words)]
-        return ConsoleResponse("application/json", json.dumps({"why": lines}).encode(), 200 if lines else 404)
+        return HttpResponse("application/json", json.dumps({"why": lines}).encode(), 200 if lines else 404)
 
     commands = partial(zookeeper_commands.command, node)
     return {
@@ -66,4 +66,4 @@ def console_pages(node: Node) -> dict[str, Page]:
 
 
 def _json(read: Callable[[], dict[str, Any]]) -> Page:
-    return lambda _: ConsoleResponse("application/json", json.dumps(read()).encode())
+    return lambda _: HttpResponse("application/json", json.dumps(read()).encode())

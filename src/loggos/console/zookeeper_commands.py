@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from loggos.app.build import Node
-from loggos.console.http_server import ConsoleRequest, ConsoleResponse
 from loggos.coordination.zookeeper import four_letter as words
 from loggos.coordination.zookeeper.interfaces import ConnectionView, ServerView
 from loggos.node.config import parse_address
+from loggos.node.http_server import HttpRequest, HttpResponse
 
 COMMANDS_PATH: Final = "/commands/"
 NOT_SERVING: Final = words.NOT_SERVING.strip()
@@ -208,13 +208,13 @@ ALIASES: Final = {
 }  # fmt: skip
 
 
-def listing() -> ConsoleResponse:
+def listing() -> HttpResponse:
     """Return an HTML page with a link to each of ZooKeeper's AdminServer commands."""
     links = "".join([f'<a href="{COMMANDS_PATH}{name}">{name}</a>\n<br/>\n' for name in sorted([*COMMANDS, "ruok"])])
-    return ConsoleResponse("text/html; charset=utf-8", links.encode())
+    return HttpResponse("text/html; charset=utf-8", links.encode())
 
 
-def command(node: Node, request: ConsoleRequest) -> ConsoleResponse:
+def command(node: Node, request: HttpRequest) -> HttpResponse:
     """Answer `/commands/NAME`, or list the commands if there is no name."""
     word = request.path.removeprefix(COMMANDS_PATH)
     if not word:
@@ -228,4 +228,4 @@ def command(node: Node, request: ConsoleRequest) -> ConsoleResponse:
     else:
         result = found(node, server)
     text = json.dumps({**result, "command": name, "error": error}, indent=2, separators=(",", " : "))
-    return ConsoleResponse("application/json", text.encode())
+    return HttpResponse("application/json", text.encode())

@@ -1,6 +1,6 @@
 """Grants, and the decision whether a user may perform an operation on a resource.
 
-Grants have the shape and the numbers of Kafka's ACLs, with two further resource types for znodes and files. As in Kafka's
+Grants have the shape and the numbers of Kafka's ACLs, with further resource types for znodes, files and the fleet. As in Kafka's
 StandardAuthorizer, the default is deny, a matching deny overrides every allow, and some operations imply others.
 """
 
@@ -29,6 +29,7 @@ class ResourceType(IntEnum):
     USER = 7
     ZNODE = 100
     FILE = 101
+    FLEET = 102  # a workload, queue or secret: DESCRIBE shows it, READ reads its logs, and WRITE submits or changes it
 
 
 class Operation(IntEnum):

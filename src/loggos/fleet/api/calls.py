@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from loggos.base.errors import ClientError
+from loggos.node.http_server import HttpError
 from loggos.security.access import Client
 from loggos.security.grants import Principal
 
@@ -22,12 +22,8 @@ class FleetRight(Enum):
     SUBMIT = "a user who may submit to the fleet"
 
 
-class FleetApiError(ClientError):
+class FleetApiError(HttpError):
     """A call cannot be carried out. `status` is the HTTP status of the error response."""
-
-    def __init__(self, message: str, status: int = 400) -> None:
-        super().__init__(message)
-        self.status = status
 
 
 class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -39,6 +35,7 @@ class Call(NamedTuple):
 
     principal: Principal
     client: Client
+    is_current: bool = True  # False if the agent could not confirm that its tables are up to date, as without a quorum
 
 
 class Route(NamedTuple):

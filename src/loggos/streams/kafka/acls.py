@@ -25,7 +25,7 @@ from loggos.streams.kafka.callers import Caller
 
 ANY: Final = 1  # in a filter, it matches every resource type, pattern type, operation or permission
 DONE: Final = {"error_code": Code.NONE, "error_message": None}
-_RESOURCE_TYPES: Final = frozenset(ResourceType) - frozenset(PATH_TYPES)
+_RESOURCE_TYPES: Final = frozenset(ResourceType) - {*PATH_TYPES, ResourceType.FLEET}
 _OPERATIONS: Final = frozenset(Operation)
 _SUBJECT_KINDS: Final = {"User": "user", "Role": "role"}
 

@@ -1,8 +1,8 @@
-"""A minimal HTTP server for the console, built on h11.
+"""A minimal HTTP server for the console and the fleet's API, built on h11.
 
-It serves one request per connection. A request must arrive within CONSOLE_DEADLINE_MS and
-CONSOLE_REQUEST_BYTES_MAX. At the connection limit, the oldest connection is closed, since it has had the most time to send its
-request. A page is a function from a request to a response.
+A request must arrive within CONSOLE_DEADLINE_MS and CONSOLE_REQUEST_BYTES_MAX. At the connection limit, the oldest connection is
+closed, since it has had the most time to send its request. A connection serves one request, unless the server keeps those open
+whose request its gate has admitted. A page is a function from a request to a response.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, Protocol, cast
+from typing import Final, NamedTuple, Protocol, TypeVar, cast
 
 import h11
+import msgspec
 
+from loggos.base.errors import ClientError
 from loggos.base.interfaces import Network, Server, Spawner
 from loggos.base.limits import CONSOLE_BODY_BYTES_MAX, CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
 from loggos.node.origin_check import OriginCheck
@@ -21,12 +23,14 @@ from loggos.security.access import Client, client_of
 
 logger = logging.getLogger(__name__)
 
+API_PATH: Final = "/api/v1/"
+JSON: Final = "application/json"
 _LOGGED_PATH_CHARS = 200
 _TEXT = "text/plain; charset=utf-8"
 _BROWSER_HEADERS = {b"origin", b"referer", b"sec-fetch-site", b"accept-language"}
 
 
-class ConsoleResponse(NamedTuple):
+class HttpResponse(NamedTuple):
     """An HTTP response."""
 
     content_type: str
@@ -34,7 +38,7 @@ class ConsoleResponse(NamedTuple):
     status: int = 200
 
 
-class ConsoleRequest(NamedTuple):
+class HttpRequest(NamedTuple):
     """An HTTP request: its path without the query, and its Accept header."""
 
     path: str
@@ -44,9 +48,51 @@ class ConsoleRequest(NamedTuple):
     content_type: str = ""
     body: bytes = b""
     client: Client = Client("console", "")
+    is_known: bool = False  # the previous request on its connection was admitted with the same credentials
 
 
-Page = Callable[[ConsoleRequest], ConsoleResponse]
+class HttpError(ClientError):
+    """A call of an API cannot be carried out. `status` is the HTTP status of the error response."""
+
+    def __init__(self, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+Page = Callable[[HttpRequest], HttpResponse]
+Decoded = TypeVar("Decoded")
+
+
+def require_json_post(request: HttpRequest) -> None:
+    """Raise HttpError unless the request is a POST of JSON, which a web page cannot send to another site without its consent."""
+    if request.method != "POST" or request.content_type.partition(";")[0].strip().lower() != JSON:
+        raise HttpError(f"a call is a POST with the content type {JSON}", 405 if request.method != "POST" else 415)
+
+
+def decode_arguments(request: HttpRequest, kind: type[Decoded]) -> Decoded:
+    """Return the JSON object of an API call as a value of the type `kind`. Raises HttpError if it is not one."""
+    name = request.path.removeprefix(API_PATH)
+    try:
+        arguments = msgspec.json.decode(request.body or b"{}", type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise HttpError(f"invalid arguments for {name}: {error}") from None
+    try:
+        msgspec.msgpack.encode(arguments)  # as log commands and messages between nodes are encoded
+    except OverflowError:
+        raise HttpError(f"invalid arguments for {name}: a number has more than 64 bits") from None
+    return arguments
+
+
+def result_response(result: object) -> HttpResponse:
+    """Return the response to an API call that succeeded: bytes as they are, and anything else as JSON."""
+    if isinstance(result, bytes):
+        return HttpResponse("application/octet-stream", result)
+    return HttpResponse(JSON, msgspec.json.encode(result))
+
+
+def error_response(error: Exception, status: int) -> HttpResponse:
+    """Return the response to an API call that failed."""
+    return HttpResponse(JSON, msgspec.json.encode({"error": str(error)}) + b"\n", status)
 
 
 class Gate(Protocol):
@@ -54,11 +100,11 @@ class Gate(Protocol):
 
     spawner: Spawner
 
-    def intercepts(self, request: ConsoleRequest) -> bool:
+    def intercepts(self, request: HttpRequest) -> bool:
         """Return whether this HTTP request needs authentication, so that the server must pass it to `respond`."""
         ...
 
-    async def respond(self, request: ConsoleRequest, page: Page, admitted: Callable[[], None]) -> ConsoleResponse:
+    async def respond(self, request: HttpRequest, page: Page, admitted: Callable[[], None]) -> HttpResponse:
         """Authorize an HTTP request and return its response. `page` renders the response if the request is for a console page.
 
         Calling `admitted` turns off the connection's timeout.
@@ -67,31 +113,38 @@ class Gate(Protocol):
 
 
 class _Connection(asyncio.Protocol):
-    def __init__(self, console: ConsoleServer) -> None:
-        self._console = console
+    def __init__(self, server: HttpServer) -> None:
+        self._server = server
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=CONSOLE_REQUEST_BYTES_MAX)
         self._transport: asyncio.Transport | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._request: h11.Request | None = None
         self._body = bytearray()
         self._is_answering = False
+        self._is_admitted = False
+        self._known_credentials: str | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._await_request()
+
+    def _await_request(self) -> None:
+        assert self._transport is not None
         self._deadline = asyncio.get_running_loop().call_later(CONSOLE_DEADLINE_MS / 1000, self._transport.abort)
-        self._console.track(self)
+        self._server.track(self)
 
     def abort(self) -> None:
         if self._transport is not None:
             self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._console.open.pop(self, None)
+        self._server.open.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
 
     def data_received(self, data: bytes) -> None:
         if self._is_answering:
+            self._is_admitted = False  # A pipelined request is dropped, so the connection must close after this response.
             return
         try:
             self._http.receive_data(data)
@@ -117,38 +170,62 @@ class _Connection(asyncio.Protocol):
         def header(wanted: bytes) -> str:
             return b",".join([value for name, value in received.headers if name == wanted]).decode("latin-1")
 
-        request = ConsoleRequest(
+        request = HttpRequest(
             path=received.target.decode("latin-1").partition("?")[0],
             accept=header(b"accept"),
             method=received.method.decode(),
             authorization=header(b"authorization"),
             content_type=header(b"content-type"),
             body=bytes(self._body),
-            client=client_of("console", self._transport),
+            client=client_of(self._server.protocol, self._transport),
+            is_known=header(b"authorization") == self._known_credentials,
         )
-        gate = self._console.gate
+        gate = self._server.gate
         if reason := self._rejection_reason(received):
-            self._respond(request, ConsoleResponse(_TEXT, f"{reason}\n".encode(), 403))
+            self._respond(request, HttpResponse(_TEXT, f"{reason}\n".encode(), 403))
         elif gate is not None and gate.intercepts(request):
-            gate.spawner.spawn(self._respond_later(gate, request), "console")
+            gate.spawner.spawn(self._respond_later(gate, request), self._server.protocol)
         else:
-            self._respond(request, self._console.read_page(request))
+            self._respond(request, self._server.read_page(request))
 
-    async def _respond_later(self, gate: Gate, request: ConsoleRequest) -> None:
+    async def _respond_later(self, gate: Gate, request: HttpRequest) -> None:
         try:
-            self._respond(request, await gate.respond(request, self._console.read_page, self._admit))
+            self._respond(request, await gate.respond(request, self._server.read_page, self._admit))
         except Exception as error:  # a task that raises would stop the node
-            logger.exception("console request failed", {"path": request.path[:_LOGGED_PATH_CHARS], "client": request.client.host})
+            details = {"path": request.path[:_LOGGED_PATH_CHARS], "client": request.client.host}
+            logger.exception(f"{self._server.protocol} request failed", details)
             self._refuse(500, f"internal error ({type(error).__name__}): see node.log, and check whether a change was made")
 
     def _admit(self) -> None:
         """Exempt the connection from the deadline and from eviction, because an administrator's call may take long."""
-        self._console.open.pop(self, None)
+        self._is_admitted = True
+        self._server.open.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
 
-    def _respond(self, request: ConsoleRequest, response: ConsoleResponse) -> None:
-        self._send(response.status, response.content_type, response.body, with_body=request.method != "HEAD")
+    def _respond(self, request: HttpRequest, response: HttpResponse) -> None:
+        is_reusable = self._is_admitted and self._http.their_state is h11.DONE and not self._http.trailing_data[0]
+        if self._server.keeps_alive and is_reusable:
+            self._known_credentials = request.authorization
+            self._send_and_continue(response)
+        else:
+            self._send(response.status, response.content_type, response.body, with_body=request.method != "HEAD")
+
+    def _send_and_continue(self, response: HttpResponse) -> None:
+        assert self._transport is not None
+        if self._transport.is_closing():
+            return
+        if self._transport.get_write_buffer_size():  # The client sends requests without reading the responses.
+            self._transport.abort()
+            return
+        headers = [("content-type", response.content_type), ("content-length", str(len(response.body)))]
+        events = (h11.Response(status_code=response.status, headers=headers), h11.Data(data=response.body), h11.EndOfMessage())
+        self._transport.write(b"".join([self._http.send(event) or b"" for event in events]))
+        self._http.start_next_cycle()
+        self._request = None
+        self._body.clear()
+        self._is_answering = self._is_admitted = False
+        self._await_request()
 
     def _rejection_reason(self, request: h11.Request) -> str:
         """Return why a browser's request is rejected for its Host or Origin header, or "" if it is allowed.
@@ -158,7 +235,7 @@ class _Connection(asyncio.Protocol):
         """
         headers = {name: value.decode("latin-1") for name, value in request.headers}
         is_browser = headers.keys() & _BROWSER_HEADERS or headers.get(b"user-agent", "").startswith("Mozilla")
-        origins = self._console.origins
+        origins = self._server.origins
         return origins.rejection_reason(headers.get(b"host", ""), headers.get(b"origin"), None) if origins and is_browser else ""
 
     def _send(self, status: int, content_type: str, body: bytes, *, with_body: bool) -> None:
@@ -183,10 +260,11 @@ class _Connection(asyncio.Protocol):
             self._transport.close()
 
 
-class ConsoleServer:
+class HttpServer:
     """An HTTP server that serves `pages` by path. A path that ends with a slash, except "/", also serves everything below it.
 
-    `on_refused()` is called for each connection that is closed because of the connection limit.
+    `on_refused()` is called for each connection that is closed because of the connection limit. `protocol` names the server in
+    the audit log.
     """
 
     def __init__(
@@ -196,7 +274,12 @@ class ConsoleServer:
         on_refused: Callable[[], None] = lambda: None,
         origins: OriginCheck | None = None,
         gate: Gate | None = None,
+        *,
+        protocol: str = "console",
+        keeps_alive: bool = False,
     ) -> None:
+        self.protocol = protocol
+        self.keeps_alive = keeps_alive
         self.gate = gate
         self.pages = dict(pages)
         self.origins = origins
@@ -210,13 +293,13 @@ class ConsoleServer:
         self._server = await network.listen(host, port, lambda: _Connection(self))
         return self._server.port
 
-    def read_page(self, request: ConsoleRequest) -> ConsoleResponse:
+    def read_page(self, request: HttpRequest) -> HttpResponse:
         """Return the requested page, or an error if the method or the path is not supported."""
         page = self.page(request.path)
         if request.method not in ("GET", "HEAD"):
-            return ConsoleResponse(_TEXT, b"only GET and HEAD are supported\n", 405)
+            return HttpResponse(_TEXT, b"only GET and HEAD are supported\n", 405)
         if page is None:
-            return ConsoleResponse(_TEXT, f"no such page; the pages are {' '.join(sorted(self.pages))}\n".encode(), 404)
+            return HttpResponse(_TEXT, f"no such page; the pages are {' '.join(sorted(self.pages))}\n".encode(), 404)
         return page(request)
 
     def page(self, path: str) -> Page | None:

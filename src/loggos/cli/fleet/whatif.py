@@ -1,4 +1,4 @@
-"""`loggos fleet`: compares scheduling policies on trace files. The logic is in `loggos.fleet`, which is imported on demand."""
+"""`loggos fleet whatif`: compares scheduling policies on trace files. Its logic is imported on demand."""
 
 from __future__ import annotations
 
@@ -9,18 +9,10 @@ from typing import Annotated
 
 import typer
 
-from loggos.cli.framework import JsonOption, command_group
+from loggos.cli.framework import JsonOption
 from loggos.lib.report_files import check_report_path, write_report
 
-fleet_app = command_group("Compare scheduling policies on a workload trace.")
 
-
-@fleet_app.callback()
-def fleet() -> None:
-    """Do nothing. Without this callback, Typer would run a group's only command without its name, `whatif`."""
-
-
-@fleet_app.command()
 def whatif(
     trace: Annotated[Path, typer.Option(help="Directory with CSV files of nodes and pods, recognised by their headers")],
     policy: Annotated[list[str] | None, typer.Option(help="Scoring policy; repeatable [default: all]")] = None,

@@ -1,0 +1,16 @@
+"""The table of the commands of `loggos fleet`."""
+
+from __future__ import annotations
+
+from loggos.cli.fleet.whatif import whatif
+from loggos.cli.framework import command_group
+
+fleet_app = command_group("Deploy services and tasks, and see why they do or do not run.")
+
+
+@fleet_app.callback()
+def fleet() -> None:
+    """Do nothing. Without this callback, Typer would run a group's only command without its name."""
+
+
+fleet_app.command(rich_help_panel="Plan")(whatif)

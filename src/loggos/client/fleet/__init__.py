@@ -1,0 +1,1 @@
+"""The client of the fleet, which runs services and tasks on the cluster."""

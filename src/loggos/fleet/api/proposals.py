@@ -1,0 +1,27 @@
+"""Lets a route's handler propose a command, and turns each way in which that can fail into the API's error for it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from loggos.base.errors import NotReadyError
+from loggos.base.state_machine import Command, CommandRejectedError
+from loggos.fleet.api.calls import FleetApiError
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+
+async def commit(context: AgentContext, command: Command) -> int:
+    """Propose a command, wait until this agent has applied it, and return the state machine's result.
+
+    Raises CommandRejectedError, NotReadyError if nothing was proposed, and FleetApiError if the command may still take effect.
+    """
+    if not context.log.leader:
+        raise NotReadyError("the cluster has no leader: start a majority of its nodes")
+    outcome = await context.propose(command)
+    if outcome is None:
+        raise FleetApiError("the leader changed or did not respond: check whether the change was made", 504)
+    if not outcome.is_done:
+        raise CommandRejectedError(outcome.reason)
+    return outcome.marks[0] if outcome.marks else 0

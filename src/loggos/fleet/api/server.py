@@ -1,0 +1,171 @@
+"""Serves the routes of an agent's components over HTTP, to those who have the right (safety rule F11).
+
+On a cluster with users, every call needs TLS and a user. On one without, the server listens on loopback only, and calls that
+submit tasks or read logs need the node's token. Before a call, the agent catches up with the leader, so that neither its rights
+nor its results are outdated. Without a quorum, it serves reads from what it knows, and says so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from loggos.base.addresses import join_address
+from loggos.base.errors import ConfigError, InputError, NotReadyError, OverloadedError
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.agent.context import AgentUnreachableError
+from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route
+from loggos.fleet.api.rights import require
+from loggos.fleet.commands import AGENT
+from loggos.fleet.runner.interface import RunnerUnavailableError
+from loggos.node.config import parse_ip
+from loggos.node.http_server import (
+    API_PATH,
+    HttpError,
+    HttpRequest,
+    HttpResponse,
+    HttpServer,
+    Page,
+    decode_arguments,
+    error_response,
+    require_json_post,
+    result_response,
+)
+from loggos.node.origin_check import OriginCheck
+from loggos.security.access import SignInError
+from loggos.security.basic_auth import parse_basic
+from loggos.security.fleet_token import TOKEN_FILE, create_token
+from loggos.security.grants import Principal
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+PROTOCOL: Final = "fleet"  # in an agent's registration, in the response to `conf`, and in the audit log
+CONNECTIONS_MAX: Final = 128  # between calls; beyond it the oldest is closed
+CALLS_MAX: Final = 512  # at a time, most of which are long polls; with the above, within the usual 1,024 descriptors
+CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
+_LOOPBACK: Final = "127.0.0.1"
+
+
+class FleetApiServer:
+    """The HTTP server of an agent. `directory` is the agent's own, in which it keeps the token of a cluster without users."""
+
+    def __init__(self, context: AgentContext, routes: Mapping[str, Route], directory: Path) -> None:
+        self.routes = {**routes, "hello": Route(FleetRight.USER, Arguments, self._hello)}
+        self.spawner = context.env.spawner
+        self._context = context
+        self._access = context.access
+        self._directory = directory.absolute()
+        self._token = ""
+        self._calls = 0
+        origins = OriginCheck(context.config)
+        self._http = HttpServer({}, CONNECTIONS_MAX, origins=origins, gate=self, protocol=PROTOCOL, keeps_alive=True)
+
+    async def listen(self, port: int) -> str:
+        """Start listening, and return the address for the agent's registration. Raises OSError if the port is taken."""
+        config, network = self._context.config, self._context.env.network
+        if self._access.is_enabled:
+            return config.address_of(await self._http.listen(network, config.host, port))
+        own = parse_ip(config.host)
+        host = str(own) if own is not None and own.is_loopback else _LOOPBACK
+        address = join_address(host, await self._http.listen(network, host, port))
+        self._token = create_token(self._directory, address)
+        return address
+
+    def close(self) -> None:
+        """Stop listening."""
+        self._http.close()
+
+    def intercepts(self, request: HttpRequest) -> bool:
+        """Return True, because this server has no public pages."""
+        return True
+
+    async def respond(self, request: HttpRequest, page: Page, admitted: Callable[[], None]) -> HttpResponse:
+        """Authorize a call, and return its result or its error."""
+        try:
+            return result_response(await self._call(request, admitted))
+        except HttpError as error:
+            return error_response(error, error.status)
+        except SignInError as error:
+            return error_response(error, 401)
+        except (CommandRejectedError, ConfigError, InputError) as error:
+            return error_response(error, 409)
+        except (AgentUnreachableError, RunnerUnavailableError) as error:
+            return error_response(error, 502)
+        except (NotReadyError, OverloadedError) as error:
+            return error_response(error, 503)
+
+    async def _call(self, request: HttpRequest, admitted: Callable[[], None]) -> object:
+        name = request.path.removeprefix(API_PATH)
+        route = self.routes.get(name)
+        if route is None:
+            raise FleetApiError(f"this agent has no route {name[:80]!r}: use the same Loggos version as the node", 404)
+        require_json_post(request)
+        is_current = route.right is FleetRight.USER or await self._catch_up(route.right)
+        call = Call(await self._identify(request, route.right), request.client, is_current)
+        require(self._access, call, route.right)
+        arguments = decode_arguments(request, route.arguments)
+        subject = getattr(arguments, "name", None) or None
+        require(self._access, call, route.right, subject)
+        if self._calls >= CALLS_MAX:
+            raise OverloadedError(f"this agent already serves {CALLS_MAX} calls: try again, or use another node")
+        admitted()
+        self._calls += 1
+        try:
+            result = await route.handler(call, arguments)
+        finally:
+            self._calls -= 1
+        if route.right is not FleetRight.SUBMIT:  # A long poll must not outlast its caller's rights.
+            principal = await self._identify(request._replace(is_known=True), route.right)
+            require(self._access, call._replace(principal=principal), route.right, subject)
+        return result
+
+    async def _catch_up(self, right: FleetRight) -> bool:
+        """Wait for all acknowledged writes. Return False if a read must do without them, or raise NotReadyError."""
+        log = self._context.log
+        if log.leader:
+            barrier: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+            log.read_barrier(lambda index: None if barrier.done() else barrier.set_result(index is not None))
+            await asyncio.wait([barrier], timeout=CATCH_UP_TIMEOUT_S)
+            if barrier.done() and barrier.result():
+                return True
+        if log.leader and (right is FleetRight.SUBMIT or self._access.is_enabled):
+            raise NotReadyError("this node has not caught up with the leader: try again, or use another node")
+        if right is FleetRight.SUBMIT:
+            raise NotReadyError("the cluster has no leader: start a majority of its nodes")
+        return False
+
+    async def _identify(self, request: HttpRequest, right: FleetRight) -> Principal:
+        """Return the caller's identity. Raises SignInError or FleetApiError if it has none that the right could belong to."""
+        access = self._access
+        if not access.is_enabled:
+            has_token = bool(self._token) and hmac.compare_digest(request.authorization.encode(), self._token.encode())
+            if right in (FleetRight.LOGS, FleetRight.SUBMIT) and not has_token:
+                access.record_denial(access.anonymous, f"{right.name.lower()} fleet", request.path, request.client)
+                path = self._directory / TOKEN_FILE
+                raise FleetApiError(f"on a cluster without users this needs the token in {path}: run it as the node's user", 403)
+            return access.anonymous
+        if not request.client.is_encrypted and self._context.config.security.secrets:
+            raise SignInError("the fleet of a secured node requires TLS and a user: name a profile with --profile")
+        credentials = parse_basic(request.authorization)
+        if credentials is None:
+            raise SignInError("this cluster requires a user: name a profile with --profile or LOGGOS_PROFILE, or use Basic auth")
+        known = access.verify(*credentials, request.client) if request.is_known else None  # one audit line for each connection
+        return known or await access.sign_in(*credentials, request.client)
+
+    async def _hello(self, call: Call, _: Arguments) -> dict[str, Any]:
+        """Tell a client which other agents it can turn to, and where the token is."""
+        config = self._context.config
+        peers = config.peer_addresses()
+        agents = []
+        for registration in self._context.members.registrations:
+            if registration.kind != AGENT or registration.is_fenced:
+                continue
+            # Without users, an agent's address is on loopback, and means something else on another machine.
+            is_reachable = self._access.is_enabled or peers.get(registration.node, ("",))[0] == config.own_address[0]
+            agents += [each.at for each in registration.addresses if each.protocol == PROTOCOL and is_reachable]
+        token_file = "" if self._access.is_enabled else str(self._directory / TOKEN_FILE)
+        return {"node": config.id, "agents": agents, "token_file": token_file}
