@@ -153,10 +153,11 @@ class Evict(Command, frozen=True, tag=15):
 
 
 class Explain(Command, frozen=True, tag=16):
-    """Records why a task is pending."""
+    """Records why a task is pending, and whether the scheduler keeps resources for it."""
 
     node: int
     epoch: int
     task: int
     term: int
     reason: str
+    is_promised: bool = False

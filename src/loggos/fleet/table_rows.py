@@ -151,6 +151,7 @@ class Task(Record, frozen=True):
     since_ms: int = 0  # when it entered `state`
     created_wall_ms: int = 0
     started_wall_ms: int = 0
+    is_promised: bool = False  # while it is PENDING: resources that become free are kept for it, so that it cannot starve
 
     @property
     def is_published(self) -> bool:
