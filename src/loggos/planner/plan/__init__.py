@@ -2,7 +2,6 @@
 
     intent.py            the input: objectives, tolerated failures, measurements and node types
     quick_intent.py      an intent from only a node's throughput and price
-    toml_reader.py       TOML parsing with errors that name the file, line and key
     scenarios.py         low, middle and high load scenarios at the horizon
     capacity.py          the load that a node can serve within the objective, and the resulting latency
     fault_tolerance.py   the nodes that remain after failures, and availability

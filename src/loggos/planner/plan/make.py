@@ -17,6 +17,7 @@ import msgspec
 
 from loggos.base.errors import InputError
 from loggos.base.limits import PLAN_REPLICAS_PLACED_MAX, PLAN_STRICTER_TRIES
+from loggos.lib.toml_reader import locate
 from loggos.planner.plan import capacity, quorum
 from loggos.planner.plan.fault_tolerance import loss_cases, spread_over_zones, survivors
 from loggos.planner.plan.formatting import format_number
@@ -25,7 +26,6 @@ from loggos.planner.plan.node_count import InfeasibleType, NodeCount, availabili
 from loggos.planner.plan.placement import place_replicas, reassign
 from loggos.planner.plan.quorum import QuorumGroup, choose_groups
 from loggos.planner.plan.scenarios import ExpectedLoad, LoadScenario, project_load
-from loggos.planner.plan.toml_reader import locate
 from loggos.planner.types import Estimate
 
 

@@ -21,7 +21,12 @@ T = TypeVar("T", bound=msgspec.Struct)
 KeyPath = tuple[str | int, ...]
 
 TABLE: Final = re.compile(r"^\s*(\[\[?)\s*([^\[\]#]+?)\s*\]\]?\s*(?:#.*)?$")
-KEY: Final = re.compile(r"^\s*([A-Za-z0-9_.\"'\- ]+?)\s*=")
+KEY: Final = re.compile(r"((?:[\w.\- \t]|\"[^\"]*\"|'[^']*')+)=")
+# Strings and comments are matched as a whole, so that the brackets and line breaks in them are not taken for structure.
+TOKEN: Final = re.compile(
+    r'"""(?:\\.|[^\\])*?"{3,5}|"(?:\\.|[^"\\\n])*"|' r"'''.*?'{3,5}|'[^'\n]*'|#[^\n]*|[\[\]{}\n]", re.DOTALL
+)
+KEY_PART: Final = re.compile(r"\"([^\"]*)\"|'([^']*)'|([^.\s]+)")
 AT: Final = re.compile(r"^(.*?)(?: - at `(?:key in )?\$(.*)`)?$", re.DOTALL)
 
 
@@ -73,7 +78,7 @@ def find_line(text: str, path: KeyPath) -> int:
     best_depth = 0
     table: KeyPath = ()
     arrays: dict[tuple[str, ...], int] = {}
-    for number, line in enumerate(text.splitlines(), 1):
+    for number, line in statements(text):
         header = TABLE.match(line)
         if header:
             parts = split_key(header.group(2))
@@ -86,11 +91,25 @@ def find_line(text: str, path: KeyPath) -> int:
             if not key:
                 continue
             found = (*table, *split_key(key.group(1)))
-        is_prefix = found == path[: len(found)]
-        if has_names and is_prefix and len(found) > best_depth:
+        depth = min(len(found), len(path))  # A table without a header of its own is found by the first key in it.
+        if has_names and found[:depth] == path[:depth] and depth > best_depth:
             best_line = number
-            best_depth = len(found)
+            best_depth = depth
     return best_line
+
+
+def statements(text: str) -> Iterator[tuple[int, str]]:
+    """Yield each table header and each assignment of the TOML `text`, with the number of its first line."""
+    number = 1
+    start = 0
+    depth = 0
+    for token in TOKEN.finditer(text + "\n"):
+        depth += (token[0] in ("[", "{")) - (token[0] in ("]", "}"))
+        if token[0] == "\n" and depth == 0:
+            statement = text[start : token.start()]
+            yield number, statement
+            number += statement.count("\n") + 1
+            start = token.end()
 
 
 def with_array_indices(parts: tuple[str, ...], arrays: dict[tuple[str, ...], int]) -> KeyPath:
@@ -105,7 +124,7 @@ def with_array_indices(parts: tuple[str, ...], arrays: dict[tuple[str, ...], int
 
 def split_key(key: str) -> tuple[str, ...]:
     """Split a dotted TOML key into its unquoted parts."""
-    return tuple(part.strip().strip("\"'") for part in key.split("."))
+    return tuple("".join(alternatives) for alternatives in KEY_PART.findall(key))
 
 
 def parse_path(message: str) -> KeyPath:
