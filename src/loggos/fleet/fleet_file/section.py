@@ -1,0 +1,94 @@
+"""One table of a fleet file. Every error names the file, the line and the key."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.values import parse_integer, shown, suggestion
+from loggos.lib.toml_reader import locate
+
+T = TypeVar("T")
+
+_BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
+_USUAL_NAMES: Final = {  # what other systems call a key, where the spelling gives no hint
+    "environment": "env",
+    "schedule": "cron",
+    "timezone": "zone",
+    "cmd": "command",
+    "args": "command",
+    "count": "replicas",
+    "replicas": "count",
+    "health": "ready",
+    "healthcheck": "ready",
+    "host": "route",
+    "job": "task",
+    "jobs": "task",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """The table at `path` in the TOML `text`. A key that it lacks is looked up in `defaults`, and reported there."""
+
+    file: str
+    text: str
+    path: tuple[str, ...]
+    values: Mapping[str, object]
+    defaults: Section | None = None
+
+    def __contains__(self, key: str) -> bool:
+        return key in self._owner(key).values
+
+    def _owner(self, key: str) -> Section:
+        is_inherited = self.defaults is not None and key not in self.values and key in self.defaults.values
+        return self.defaults if self.defaults is not None and is_inherited else self
+
+    def locate(self, key: str = "") -> str:
+        """Return "file:line" of a key, or of the table if the key is not set."""
+        return locate(self.text, self.file, (*self._owner(key).path, key) if key in self else self.path)
+
+    def error(self, key: str, reason: str) -> InputError:
+        """Return the error for a key, or for the whole table if `key` is ""."""
+        path = (*self._owner(key).path, key) if key else self.path
+        dotted = ".".join(part if _BARE_KEY.fullmatch(part) else shown(part) for part in path)
+        return InputError(f"{self.locate(key)}: {dotted or shown(key)}: {reason}")
+
+    def check_keys(self, known: Collection[str]) -> None:
+        """Raise InputError for the first key that is not known, and suggest the closest one."""
+        for key in self.values:
+            if key not in known:
+                word = _USUAL_NAMES[key] if _USUAL_NAMES.get(key, key) in known else key.lower()
+                raise self.error(key, f"unknown key: {suggestion(word, known, 'the keys are ' + ', '.join(known))}")
+
+    def get(self, key: str, parse: Callable[[object], T], default: T) -> T:
+        """Return the parsed value of a key, or `default` if it is not set."""
+        if key not in self:
+            return default
+        try:
+            return parse(self._owner(key).values[key])
+        except InputError as error:
+            raise self.error(key, str(error)) from None
+
+    def integer(self, key: str, low: int, high: int, default: int) -> int:
+        """Return a whole number from `low` to `high`."""
+        return self.get(key, lambda value: parse_integer(value, low, high), default)
+
+    def each(self, key: str, parse: Callable[[object], T]) -> tuple[T, ...]:
+        """Return the distinct parsed items of a list. A single value stands for a list of one."""
+
+        def parse_all(value: object) -> tuple[T, ...]:
+            return tuple(dict.fromkeys(parse(item) for item in (value if isinstance(value, list) else [value])))
+
+        return self.get(key, parse_all, ())
+
+    def table(self, key: str, defaults: Section | None = None) -> Section:
+        """Return the table under a key of this table itself, which is empty if the key is not set."""
+        values = self.values.get(key, {})
+        if not isinstance(values, dict):
+            header = ".".join((*self.path, key)) if self.path else key if key in ("defaults", "proxy") else f"{key}.NAME"
+            raise self.error(key, f"expected a table, not {shown(values)}: write its keys under {shown(f'[{header}]')}")
+        return Section(self.file, self.text, (*self.path, key), values, defaults)

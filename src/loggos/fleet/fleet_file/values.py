@@ -1,0 +1,217 @@
+"""Parses the values of a fleet file and of the command line, such as "256MiB", "30s" and "zone = a".
+
+Each function takes what TOML or a flag gave, and raises InputError with a reason. Its caller adds the place.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Iterable
+from datetime import UTC, datetime
+from fractions import Fraction
+from math import ceil
+from typing import Final
+from zoneinfo import available_timezones
+
+from loggos.base.errors import InputError
+from loggos.fleet.scheduler.specs import Constraint, Match
+from loggos.fleet.workloads import READY_TCP, LabelConstraint
+
+SHELL: Final = ("/bin/sh", "-c")
+CPU_MILLI_MAX: Final = 1_024_000  # more cores than one machine has
+MEMORY_MIB_MIN: Final = 4  # a shell needs about as much
+MEMORY_MIB_MAX: Final = 16 << 20  # 16 TiB: more than one machine has
+DURATION_MS_MAX: Final = 366 * 86_400_000  # a year: anything longer is a mistake in the unit
+SHOWN_CHARS_MAX: Final = 80  # of a value that an error quotes
+
+_NUMBER: Final = r"(\d{1,15}(?:\.\d{1,15})?|\.\d{1,15})"
+_AMOUNT: Final = re.compile(rf"{_NUMBER}\s*([a-z]*)\s*", re.ASCII)
+_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
+_VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_HOST_LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
+_HOST: Final = re.compile(rf"\*|(?:\*\.)?{_HOST_LABEL}(?:\.{_HOST_LABEL})*")
+_CONSTRAINT: Final = re.compile(r"([\w./-]+)(?:\s*(==?|!=|>=|<=)\s*([^\s=,]+)|\s+(in)\s+(.+)|\s+(exists))")
+_UNIT_BYTES: Final = {
+    unit: base**power
+    for power, letter in enumerate("kmgt", 1)
+    for unit, base in ((letter, 1024), (f"{letter}i", 1024), (f"{letter}ib", 1024), (f"{letter}b", 1000))
+}
+_UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_CRON_MACROS: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+
+
+def shown(value: object) -> str:
+    """Quote a value for an error message, on one short line and without control characters."""
+    text = str(value).lower() if isinstance(value, bool) else repr(value)
+    return text if len(text) <= SHOWN_CHARS_MAX else f"{text[:SHOWN_CHARS_MAX]}..."
+
+
+def suggestion(word: str, known: Iterable[str], otherwise: str) -> str:
+    """Return a question that offers the known word closest to `word`, or `otherwise` if none is close."""
+    near = difflib.get_close_matches(word, sorted(known), 1)
+    return f"did you mean {near[0]}?" if near else otherwise
+
+
+def parse_text(value: object) -> str:
+    """Return a string that can be passed to a process."""
+    if not isinstance(value, str):
+        raise InputError(f"{shown(value)} is not a string: put it in quotes")
+    if "\0" in value:
+        raise InputError("the text contains a NUL character: remove it")
+    return value
+
+
+def parse_flag(value: object) -> bool:
+    """Return a TOML boolean."""
+    if not isinstance(value, bool):
+        raise InputError(f"{shown(value)} is not a boolean: write true or false, without quotes")
+    return value
+
+
+def parse_integer(value: object, low: int, high: int) -> int:
+    """Return a whole number from `low` to `high`."""
+    if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
+        raise InputError(f"{shown(value)} is not a whole number from {low:,} to {high:,}")
+    return value
+
+
+def parse_cpu(value: object, milli_max: int = CPU_MILLI_MAX) -> int:
+    """Convert cores, such as 0.5 or "500m", to thousandths of a core."""
+    found = _AMOUNT.fullmatch(str(value).strip())
+    if found is None or found[2] not in ("", "m"):
+        raise InputError(f'{shown(value)} is not an amount of CPU: write cores, such as 0.5, or thousandths, such as "500m"')
+    milli = Fraction(found[1]) * (1 if found[2] else 1_000)
+    if not 1 <= milli <= milli_max:
+        raise InputError(f"{shown(value)} is an impossible amount of CPU: use 0.001 to {milli_max // 1_000:,} cores")
+    return round(milli)
+
+
+def parse_memory(value: object, mib_max: int = MEMORY_MIB_MAX) -> int:
+    """Convert a size, such as "256MiB" or "1.5GB", to MiB, rounded up. MB and GB are decimal; M, Mi, G and Gi are binary."""
+    found = _AMOUNT.fullmatch(str(value).strip().lower())
+    if found is None or found[2] not in _UNIT_BYTES:
+        raise InputError(f'{shown(value)} is not an amount of memory: write a number and a unit, such as "256MiB" or "2GiB"')
+    mib = ceil(Fraction(found[1]) * _UNIT_BYTES[found[2]] / (1 << 20))
+    if not MEMORY_MIB_MIN <= mib <= mib_max:
+        raise InputError(f"{shown(value)} is an impossible amount of memory: use {MEMORY_MIB_MIN}MiB to {mib_max >> 20:,}TiB")
+    return mib
+
+
+def parse_duration(value: object) -> int:
+    """Convert a duration, such as "500ms", "30s" or "1h30m", to milliseconds. A number without a unit is seconds."""
+    text = str(value).strip()
+    if re.fullmatch(_NUMBER, text):
+        text += "s"
+    parts = _AMOUNT.findall(text)
+    if not parts or _AMOUNT.sub("", text) or any(unit not in _UNIT_MS for _, unit in parts):
+        raise InputError(f'{shown(value)} is not a duration: write it like "500ms", "30s", "5m", "1h30m" or "2d"')
+    duration_ms = ceil(sum(Fraction(number) * _UNIT_MS[unit] for number, unit in parts))
+    if duration_ms > DURATION_MS_MAX:
+        raise InputError(f"{shown(value)} is longer than a year: check its unit")
+    return duration_ms
+
+
+def parse_name(value: object) -> str:
+    """Return the name of a workload or queue."""
+    name = parse_text(value)
+    if not _NAME.fullmatch(name):
+        raise InputError(f"{shown(name)} is not a valid name: use up to 63 of a-z, 0-9, - and _, starting with a letter or digit")
+    return name
+
+
+def parse_word(value: object) -> str:
+    """Return the name of a secret, role, label or taint."""
+    word = parse_text(value)
+    if not word or not word.isprintable() or " " in word:
+        raise InputError(f"{shown(word)} is not a name: write it without spaces or control characters")
+    return word
+
+
+def parse_command(value: object) -> tuple[str, ...]:
+    """Return a program and its arguments. A string is run by /bin/sh, and a list is run as it is."""
+    if isinstance(value, str) and value.strip():
+        return (*SHELL, parse_text(value))
+    if isinstance(value, list) and value and value[0] != "":
+        return tuple(parse_text(argument) for argument in value)
+    raise InputError(f'{shown(value)} is not a command: write a string, or a list such as ["python", "app.py"]')
+
+
+def parse_variable(name: str, value: object) -> tuple[str, str]:
+    """Return the name and the text of an environment variable, whose value may also be a whole number or a boolean."""
+    if not _VARIABLE.fullmatch(name):
+        raise InputError(f"{shown(name)} is not the name of a variable: use letters, digits and _, and no digit first")
+    if name == "PORT":
+        raise InputError("the fleet sets PORT: for a fixed port, use the key port")
+    if isinstance(value, int):
+        return name, str(value).lower()
+    return name, parse_text(value)
+
+
+def parse_ready(value: object) -> str:
+    """Return a readiness check: an HTTP path, or READY_TCP."""
+    check = parse_text(value)
+    if check != READY_TCP and not re.fullmatch(r"/[!-~]*", check):
+        raise InputError(f'{shown(check)} is not a readiness check: write an HTTP path such as "/health", or "{READY_TCP}"')
+    return check
+
+
+def parse_route(value: object) -> str:
+    """Return a host name in lower case. "*.example.org" stands for its subdomains, and "*" for any host."""
+    host = parse_text(value).lower().removesuffix(".")
+    if len(host) > 253 or not _HOST.fullmatch(host):
+        raise InputError(f'{shown(value)} is not a host name: write it like "shop.example.org", without scheme, port or path')
+    return host
+
+
+def parse_constraint(value: object) -> LabelConstraint:
+    """Parse a requirement on a node's label, such as "zone = a", "zone in a, b", "disk exists" or "cores >= 8"."""
+    found = _CONSTRAINT.fullmatch(parse_text(value).strip())
+    if found is None:
+        raise InputError(
+            f'{shown(value)} is not a constraint: write it like "zone = a", "zone != a", "zone in a, b", "disk exists", '
+            '"cores >= 8" or "cores <= 8"'
+        )
+    test = Match((found[2] or found[4] or found[6]).replace("==", "="))
+    listed = found[3] or found[5]
+    values = tuple(parse_word(item.strip(" \"'")) for item in listed.strip("()[]").split(",")) if listed else ()
+    checked = Constraint(found[1], test, values)
+    return LabelConstraint(checked.label, test.value, checked.values)
+
+
+def parse_cron(value: object) -> str:
+    """Return a schedule as five cron fields, or six with seconds first. A macro such as "@daily" is expanded."""
+    from cronsim import CronSim, CronSimError
+
+    line = " ".join(parse_text(value).split())
+    line = _CRON_MACROS.get(line.lower(), line)
+    try:
+        first = next(CronSim(line, datetime(2000, 1, 1, tzinfo=UTC)), None)
+    except (CronSimError, ValueError) as error:
+        raise InputError(
+            f"{shown(value)} is not a cron line ({str(error).lower()}): write minute, hour, day of month, month and day of week, "
+            'such as "30 2 * * *"'
+        ) from None
+    if first is None:
+        raise InputError(f"{shown(value)} is never due: check its day and month")
+    return line
+
+
+def parse_zone(value: object) -> str:
+    """Return the IANA name of a time zone, or "" for UTC."""
+    zone = parse_text(value)
+    if zone == "UTC":
+        return ""
+    zones = available_timezones() - {"localtime"}  # which would differ between nodes
+    if zone not in zones:
+        hint = suggestion(zone.title(), zones, 'write its IANA name, such as "Europe/Berlin"')
+        raise InputError(f"{shown(zone)} is not a time zone: {hint}")
+    return zone

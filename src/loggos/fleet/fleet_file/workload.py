@@ -1,0 +1,218 @@
+"""Turns the tables [service.NAME], [task.NAME] and [proxy] into specifications, and holds the defaults that users see."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.limits import FLEET_DEVICES_PER_NODE_MAX
+from loggos.fleet.fleet_file import values
+from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_memory, parse_name, parse_word
+from loggos.fleet.workloads import PROXY, READY_TCP, Autoscale, Kind, Pairs, Resources, SecretRef, Signal, Timing, WorkloadSpec
+
+COUNT_MAX: Final = 2_000  # tasks of one workload: the size at which the cost of a scheduling round was measured
+RETRIES_MAX: Final = 100  # a task that needs more is a service
+PRIORITY_MAX: Final = 1_000_000
+PROCESSES_MAX: Final = 1 << 22  # the most process ids that Linux has
+TARGET_MAX: Final = 10**12  # requests or records per replica: far more than any, and well within 64 bits
+
+_RESOURCE_KEYS: Final = ("cpu", "cpu_limit", "memory", "processes")
+_TIMING_KEYS: Final = ("start_timeout", "drain_timeout", "stop_timeout", "replace_after", "lease")
+_PLACEMENT_KEYS: Final = ("queue", "priority", "constraints", "tolerates")
+SHARED_KEYS: Final = (
+    "code", "image", "env", "secrets", "roles", "may_submit", *_RESOURCE_KEYS, "gpus", *_PLACEMENT_KEYS, "spread", *_TIMING_KEYS,
+)  # fmt: skip
+SERVICE_KEYS: Final = ("command", "replicas", "singleton", "every_node", "autoscale", "port", "ready", "route", "policy")
+TASK_KEYS: Final = ("command", "count", "gang", "cron", "zone", "overlap", "retries", "timeout", "port", "parent", "temporary")
+PROXY_KEYS: Final = ("port", "policy", "certificate", "key", *_RESOURCE_KEYS, *_PLACEMENT_KEYS, *_TIMING_KEYS)
+_SIGNALS: Final = {"cpu": Signal.CPU, "requests": Signal.REQUESTS, "lag": Signal.LAG}
+
+
+def default_timing() -> Timing:
+    """Return the timing of a workload that sets none. A node that restarts within 15 s keeps its tasks."""
+    return Timing(start_ms=60_000, drain_ms=30_000, stop_ms=10_000, replace_ms=18_000, lease_ms=30_000)
+
+
+def default_resources() -> Resources:
+    """Return what each task of a workload reserves by default. Threads count as processes."""
+    return Resources(cpu_milli=100, memory_mib=256, processes_max=1_024)
+
+
+def default_proxy() -> WorkloadSpec:
+    """Return the specification of the proxy for a fleet file that has routes but no [proxy]."""
+    return read_proxy(Section("", "", (PROXY,), {}))
+
+
+def read_service(name: str, section: Section) -> WorkloadSpec:
+    """Return the specification of a service, without its code and image."""
+    _check_keys(section, SERVICE_KEYS, TASK_KEYS, "task")
+    is_singleton = section.get("singleton", parse_flag, False)
+    is_on_every_node = section.get("every_node", parse_flag, False)
+    replicas = section.integer("replicas", 0, COUNT_MAX, 1)
+    autoscale = _read_autoscale(section.table("autoscale")) if "autoscale" in section else None
+    sets_count = {
+        "singleton": is_singleton,
+        "every_node": is_on_every_node,
+        "autoscale": autoscale is not None,
+        "replicas": "replicas" in section and not (is_singleton and replicas <= 1),
+    }
+    rivals = [key for key in section.values if sets_count.get(key)]
+    if len(rivals) > 1:
+        raise section.error(rivals[1], f"contradicts {rivals[0]}, which also sets the number of replicas: keep one of them")
+    routes = section.each("route", values.parse_route)
+    if "policy" in section and not routes:
+        raise section.error("policy", "only the proxy uses a policy, and the service has no route: add route, or remove policy")
+    if autoscale is not None and autoscale.signal is Signal.REQUESTS and not routes:
+        raise section.error("autoscale", "the proxy counts the requests, and the service has no route: add route, or use cpu")
+    return replace(
+        _read_shared(name, Kind.SERVICE, section),
+        count=autoscale.replicas_min if autoscale else replicas,
+        is_exclusive=is_singleton,
+        is_on_every_node=is_on_every_node,
+        autoscale=autoscale,
+        port=section.integer("port", 1, 65_535, 0),
+        ready=section.get("ready", values.parse_ready, READY_TCP if routes else ""),
+        routes=routes,
+        policy=section.get("policy", parse_word, ""),
+    )
+
+
+def read_task(name: str, section: Section) -> WorkloadSpec:
+    """Return the specification of a batch task, without its code and image."""
+    _check_keys(section, TASK_KEYS, SERVICE_KEYS, "service")
+    cron = section.get("cron", values.parse_cron, "")
+    if "zone" in section and not cron:
+        raise section.error("zone", 'a time zone needs cron; to choose nodes, write constraints = ["zone = a"]')
+    is_temporary = section.get("temporary", parse_flag, False)
+    if is_temporary and cron:
+        raise section.error("temporary", "contradicts cron, since a temporary task is dropped after its run: keep one of them")
+    asks_for_any_port = isinstance(section.values.get("port"), bool)
+    port = 0 if asks_for_any_port else section.integer("port", 1, 65_535, 0)
+    return replace(
+        _read_shared(name, Kind.TASK, section),
+        count=section.integer("count", 1, COUNT_MAX, 1),
+        is_gang=section.get("gang", parse_flag, False),
+        is_exclusive=not section.get("overlap", parse_flag, not cron),
+        cron=cron,
+        zone=section.get("zone", values.parse_zone, ""),
+        retries=section.integer("retries", 0, RETRIES_MAX, 0),
+        port=port,
+        needs_port=bool(section.values.get("port")),
+        parent=section.get("parent", parse_name, ""),
+        is_temporary=is_temporary,
+    )
+
+
+def read_proxy(section: Section) -> WorkloadSpec:
+    """Return the specification of the built-in proxy. `certificate` and `key` name the secrets with which it serves TLS."""
+    section.check_keys(PROXY_KEYS)
+    tls = {key: section.get(key, parse_word, "") for key in ("certificate", "key") if key in section}
+    if len(tls) == 1:
+        raise section.error(next(iter(tls)), "TLS needs both certificate and key: set each to the name of a secret")
+    return replace(
+        _read_shared(PROXY, Kind.SERVICE, section),
+        command=("loggos", "proxy"),
+        count=1,
+        is_on_every_node=True,
+        port=section.integer("port", 1, 65_535, 0),
+        ready=READY_TCP,
+        policy=section.get("policy", parse_word, ""),
+        secrets=tuple(SecretRef(name) for name in sorted(set(tls.values()))),
+        environment=tuple((f"LOGGOS_PROXY_{key.upper()}", name) for key, name in tls.items()),
+    )
+
+
+def _check_keys(section: Section, own: tuple[str, ...], others: tuple[str, ...], other_kind: str) -> None:
+    for key in section.values:
+        if key in others and key not in (*own, "count", "replicas"):
+            raise section.error(key, f"only a {other_kind} has this key: remove it, or make this a [{other_kind}.NAME]")
+    section.check_keys((*own, *SHARED_KEYS))
+
+
+def _read_shared(name: str, kind: Kind, section: Section) -> WorkloadSpec:
+    return WorkloadSpec(
+        name=name,
+        kind=kind,
+        command=section.get("command", values.parse_command, ()),
+        resources=_read_resources(section),
+        timing=_read_timing(section),
+        environment=_read_environment(section),
+        secrets=tuple(SecretRef(secret) for secret in sorted(section.each("secrets", parse_word))),
+        roles=tuple(sorted(section.each("roles", parse_word))),
+        may_submit=section.get("may_submit", parse_flag, False),
+        queue=section.get("queue", parse_name, ""),
+        priority=section.integer("priority", -PRIORITY_MAX, PRIORITY_MAX, 0),
+        constraints=section.each("constraints", values.parse_constraint),
+        tolerates=section.each("tolerates", parse_word),
+        spread=section.get("spread", parse_word, ""),
+    )
+
+
+def _read_resources(section: Section) -> Resources:
+    default = default_resources()
+    limit_milli = section.get("cpu_limit", parse_cpu, 0)
+    cpu_milli = section.get("cpu", parse_cpu, min(default.cpu_milli, limit_milli or default.cpu_milli))
+    if 0 < limit_milli < cpu_milli:
+        raise section.error("cpu_limit", f"is less than the {cpu_milli / 1_000:g} cores of cpu: raise it, or lower cpu")
+    return Resources(
+        cpu_milli=cpu_milli,
+        memory_mib=section.get("memory", parse_memory, default.memory_mib),
+        processes_max=section.integer("processes", 1, PROCESSES_MAX, default.processes_max),
+        cpu_limit_milli=limit_milli,
+        gpus=section.integer("gpus", 0, FLEET_DEVICES_PER_NODE_MAX, 0),
+    )
+
+
+def _read_timing(section: Section) -> Timing:
+    def positive(key: str, default_ms: int) -> int:
+        duration_ms = section.get(key, parse_duration, default_ms)
+        if duration_ms == 0 and key in section:
+            raise section.error(key, "must be longer than 0: raise it, or remove the key")
+        return duration_ms
+
+    default = default_timing()
+    return Timing(
+        start_ms=positive("start_timeout", default.start_ms),
+        drain_ms=section.get("drain_timeout", parse_duration, default.drain_ms),
+        stop_ms=section.get("stop_timeout", parse_duration, default.stop_ms),
+        replace_ms=section.get("replace_after", parse_duration, default.replace_ms),
+        lease_ms=positive("lease", default.lease_ms),
+        run_ms=positive("timeout", 0),
+    )
+
+
+def _read_environment(section: Section) -> Pairs:
+    """Return the variables of [defaults] and of the workload, whose own take precedence."""
+    variables = dict(_read_environment(section.defaults)) if section.defaults else {}
+    table = section.table("env")
+    variables.update(table.get(name, partial(values.parse_variable, name), ("", "")) for name in table.values)
+    return tuple(sorted(variables.items()))
+
+
+def _read_autoscale(section: Section) -> Autoscale:
+    section.check_keys(("min", "max", *_SIGNALS, "group"))
+    signals = [key for key in section.values if key in _SIGNALS]
+    if len(signals) != 1:
+        raise section.error("", "set exactly one of cpu, requests and lag to the amount that each replica should handle")
+    if "max" not in section:
+        raise section.error("", "the key max is missing: set it to the most replicas that may run")
+    signal = _SIGNALS[signals[0]]
+    if (signal is Signal.LAG) != ("group" in section):
+        raise section.error("group", "lag and group go together: set group to the consumer group whose lag is measured")
+    replicas_min = section.integer("min", 1, COUNT_MAX, 1)
+    return Autoscale(
+        signal=signal,
+        target=section.get("cpu", parse_cpu, 0) or section.integer(signals[0], 1, TARGET_MAX, 0),
+        replicas_min=replicas_min,
+        replicas_max=section.integer("max", replicas_min, COUNT_MAX, 0),
+        group=section.get("group", values.parse_text, ""),
+    )
+
+
+def check_defaults(section: Section) -> None:
+    """Raise InputError for a mistake in [defaults], even in a key that every workload overrides."""
+    section.check_keys(SHARED_KEYS)
+    _read_shared("", Kind.SERVICE, section)
