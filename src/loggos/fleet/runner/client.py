@@ -1,0 +1,192 @@
+"""The agent's side of the runner's socket. It also starts a runner where no service manager does."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import socket
+import subprocess
+import sys
+from base64 import b64decode
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from loggos.fleet.runner.interface import Launch, LogChunk, RunnerStatus, RunnerUnavailableError, Usage
+from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.protocol import VERSION, encode, known_fields, launch_to_json, socket_address, status_from_json
+
+CALL_TIMEOUT_S: Final = 30.0  # includes the start of a runner, which first waits for the tasks of its predecessor to die
+CONNECT_AGAIN_S: Final = 0.02  # while a runner starts
+START_AGAIN_MS: Final = 2_000  # a runner that found its predecessor still shutting down has exited
+SHUTDOWN_GRACE_MS: Final = 5_000  # from SIGTERM to SIGKILL, for tasks whose own is longer
+OWN_LOG_BYTES_MAX: Final = 1 << 20  # a longer runner.log is emptied when a runner is started
+
+_INHERITED: Final = ("PATH", "PYTHONPATH", "PYTHONHOME", "PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX", "LD_LIBRARY_PATH")
+
+StrPath = str | os.PathLike[str]
+
+
+def runner_command(
+    directory: StrPath, hidden: Sequence[StrPath] = (), owner_pid: int = 0, may_use_cgroups: bool = True, detaches: bool = False
+) -> list[str]:
+    """Return the command line of a runner."""
+    settings = {
+        "directory": os.path.abspath(directory),
+        "hidden": [os.path.abspath(path) for path in hidden],
+        "owner_pid": owner_pid,
+        "may_use_cgroups": may_use_cgroups,
+        "detaches": detaches,
+    }
+    return [sys.executable, "-P", "-X", "utf8", "-m", "loggos.fleet.runner", json.dumps(settings)]
+
+
+class RunnerClient:
+    """The `Runner` in a directory. Each call has a connection of its own, so calls may overlap and may be cancelled.
+
+    With `may_start`, a call that finds no runner starts a detached one. That runner hides the `hidden` paths from its tasks, and
+    shuts down when the process `owner_pid` ends, unless that is 0.
+    """
+
+    def __init__(
+        self,
+        directory: StrPath,
+        *,
+        owner_pid: int = 0,
+        hidden: Sequence[StrPath] = (),
+        may_start: bool = True,
+        may_use_cgroups: bool = True,
+    ) -> None:
+        self.layout = Layout(Path(directory).resolve())
+        self._command = runner_command(directory, hidden, owner_pid, may_use_cgroups, detaches=True)
+        self._may_start = may_start
+        self._starting = asyncio.Lock()
+
+    def now_ms(self) -> int:
+        """Return the time on the clock of deadlines."""
+        return now_ms()
+
+    async def status(self, after: int = 0, wait_ms: int = 0) -> RunnerStatus:
+        """Return all tasks, once the version differs from `after` or `wait_ms` have passed."""
+        result = await self._call("status", wait_ms / 1000, after=after, wait_ms=wait_ms)
+        return RunnerStatus(result["version"], result["limits"], tuple(map(status_from_json, result["tasks"])))
+
+    async def start(self, launch: Launch) -> None:
+        """Start a task, unless the runner already knows its id."""
+        await self._call("start", launch=launch_to_json(launch))
+
+    async def renew(self, deadlines_ms: Mapping[int, int]) -> None:
+        """Move the deadlines of exclusive tasks, by id."""
+        await self._call("renew", deadlines_ms=list(deadlines_ms.items()))
+
+    async def stop(self, task: int) -> None:
+        """Send SIGTERM to a task, and SIGKILL after its `stop_ms`."""
+        await self._call("stop", task=task)
+
+    async def forget(self, task: int) -> None:
+        """Drop an ended task from the status."""
+        await self._call("forget", task=task)
+
+    async def usage(self) -> Sequence[Usage]:
+        """Return what each task that has not been forgotten uses."""
+        return [Usage(**known_fields(Usage, values)) for values in await self._call("usage")]
+
+    async def read_log(self, task: int, stream: Literal["stdout", "stderr"], offset: int, size_max: int) -> LogChunk:
+        """Return a task's output from `offset`. A negative offset counts from the end."""
+        result = await self._call("read_log", task=task, stream=stream, offset=offset, size_max=size_max)
+        return LogChunk(result["offset"], b64decode(result["data"]), result["end"])
+
+    async def shut_down(self, grace_ms: int = SHUTDOWN_GRACE_MS) -> None:
+        """End all tasks and the runner. This client starts no runner afterwards."""
+        self._may_start = False
+        await asyncio.to_thread(shut_down_runner, self.layout.root, grace_ms)
+
+    async def _call(self, call: str, wait_s: float = 0.0, **arguments: object) -> Any:
+        loop = asyncio.get_running_loop()
+        received = bytearray()
+        try:
+            async with asyncio.timeout(CALL_TIMEOUT_S + wait_s):
+                with await self._connect() as connection:
+                    await loop.sock_sendall(connection, encode({"protocol": VERSION, "call": call, **arguments}))
+                    while not received.endswith(b"\n"):
+                        if not (data := await loop.sock_recv(connection, 1 << 16)):
+                            raise self._unavailable("it closed the connection")
+                        received += data
+        except TimeoutError:
+            raise self._unavailable(f"it did not answer within {CALL_TIMEOUT_S:g} s; see {self.layout.own_log}") from None
+        except OSError as error:
+            raise self._unavailable(error.strerror or str(error)) from None
+        answer = json.loads(received)
+        if "error" in answer:
+            raise self._unavailable(answer["error"])
+        return answer["result"]
+
+    def _unavailable(self, reason: str) -> RunnerUnavailableError:
+        return RunnerUnavailableError(f"cannot use the runner in {self.layout.root}: {reason}")
+
+    async def _connect(self) -> socket.socket:
+        if connection := _try_connect(self.layout):
+            return connection
+        async with self._starting:
+            start_ms = 0
+            while not (connection := _try_connect(self.layout)):
+                if not self._may_start:
+                    raise self._unavailable("it is not running. Start it with `loggos runner`")
+                if now_ms() >= start_ms:
+                    await asyncio.to_thread(self._start_runner)
+                    start_ms = now_ms() + START_AGAIN_MS
+                else:
+                    await asyncio.sleep(CONNECT_AGAIN_S)
+            return connection
+
+    def _start_runner(self) -> None:
+        self.layout.create()
+        environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        with self.layout.own_log.open("ab") as log:
+            if log.tell() > OWN_LOG_BYTES_MAX:
+                log.truncate(0)
+            code = subprocess.call(
+                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, start_new_session=True
+            )
+        if code:
+            raise self._unavailable(f"it exited with code {code}; see {self.layout.own_log}")
+
+
+def _try_connect(layout: Layout) -> socket.socket | None:
+    """Return a non-blocking connection, or None if no runner listens. Connecting to a Unix socket never has to wait."""
+    connection = socket.socket(socket.AF_UNIX)
+    connection.setblocking(False)
+    try:
+        with socket_address(layout.socket) as address:
+            connection.connect(address)
+    except OSError as error:
+        connection.close()
+        if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            return None
+        raise
+    return connection
+
+
+async def connect_runner(
+    directory: StrPath, *, owner_pid: int = 0, hidden: Sequence[StrPath] = (), may_start: bool = True
+) -> RunnerClient:
+    """Return a `RunnerClient` whose runner has answered. Raises RunnerUnavailableError."""
+    client = RunnerClient(directory, owner_pid=owner_pid, hidden=hidden, may_start=may_start)
+    await client.status()
+    return client
+
+
+def shut_down_runner(directory: StrPath, grace_ms: int = SHUTDOWN_GRACE_MS) -> None:
+    """End all tasks of the runner in a directory, if there is one, and wait until it exits. Raises RunnerUnavailableError."""
+    try:
+        if connection := _try_connect(Layout(Path(directory))):
+            with connection, suppress(ConnectionError):
+                connection.settimeout(CALL_TIMEOUT_S + grace_ms / 1000)
+                connection.sendall(encode({"protocol": VERSION, "call": "shut_down", "grace_ms": grace_ms}))
+                if refusal := connection.recv(1 << 16):
+                    raise RunnerUnavailableError(f"cannot shut down the runner in {directory}: {json.loads(refusal)['error']}")
+    except OSError as error:
+        raise RunnerUnavailableError(f"cannot shut down the runner in {directory}: {error}") from None

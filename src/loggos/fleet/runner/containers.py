@@ -1,0 +1,179 @@
+"""Runs a task in a container of an unpacked image (fleet/images.py), through runc and with the host's network.
+
+    shim -> keeper -> runc -> the image's command
+
+The keeper is the process that a shim would otherwise exec. It starts runc as the first process of a PID namespace, and the kernel
+kills runc when the keeper dies, and the whole namespace with runc. So a container obeys F6 even if its processes leave their
+group. runc sees the cgroups read-only, so the container stays in its task's cgroup and runc leaves nothing behind on the host.
+Without root, a user namespace maps the container's only user, root, to the runner's.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import fcntl
+import json
+import os
+import signal
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from loggos.fleet.runner.cgroups import cgroup_mounts
+from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.kernel import IS_LINUX, PR_SET_PDEATHSIG, checked, close_descriptors, libc, prctl
+from loggos.fleet.runner.layout import remove_tree
+
+SETTINGS_FILE: Final = "image.json"  # in a bundle: command, environment, directory, uid, gid and home
+ROOT_DIRECTORY: Final = "rootfs"  # in a bundle
+HELPER_PROCESSES: Final = 2  # the keeper and runc
+SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+_CLONE_NEWNS: Final = 0x0002_0000
+_CLONE_NEWUSER: Final = 0x1000_0000
+_CLONE_NEWPID: Final = 0x2000_0000
+_MS_RESTRICTED: Final = 0x2 | 0x4 | 0x8  # nosuid, nodev, noexec
+_MS_REMOUNT_READ_ONLY: Final = 0x1 | 0x20 | 0x1000
+_MS_ALL_PRIVATE: Final = 0x4000 | 0x4_0000
+
+# What common entry points need to drop their privileges. There is no device cgroup, so CAP_MKNOD must never be added.
+_CAPABILITIES: Final = [
+    f"CAP_{name}" for name in ("CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID")
+]
+_HOST_FILES: Final = ("/etc/hosts", "/etc/resolv.conf")
+_MASKED: Final = ["/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/scsi", "/proc/timer_list", "/sys/firmware"]
+_READ_ONLY: Final = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
+
+
+def find_runc() -> str | None:
+    """Return the path of runc, if it is installed."""
+    directories = [*SYSTEM_PATH.split(":"), *os.get_exec_path()]
+    return next((path for directory in directories if os.access(path := f"{directory}/runc", os.X_OK)), None)
+
+
+def _mount(source: str, target: Path | str, kind: str, flags: int, options: str = "") -> None:
+    result = libc.mount(source.encode(), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), os.fsencode(options))
+    checked(result, f"mount {target} for a container")
+
+
+def _mounts(secrets: Path, is_root: bool) -> list[dict[str, Any]]:
+    restricted = ["nosuid", "nodev", "noexec"]
+    rows = [
+        ("/proc", "proc", "proc", restricted),
+        ("/dev", "tmpfs", "tmpfs", ["nosuid", "mode=755", "size=1m"]),
+        ("/dev/pts", "devpts", "devpts", ["nosuid", "noexec", "newinstance", "ptmxmode=0666"]),
+        ("/dev/shm", "tmpfs", "shm", [*restricted, "mode=1777"]),
+        ("/tmp", "tmpfs", "tmpfs", ["nosuid", "nodev", "mode=1777"]),
+        *([("/sys", "sysfs", "sysfs", [*restricted, "ro"])] if is_root else []),  # only the network's owner may mount it
+        *((path, "bind", path, ["bind", "ro"]) for path in (*_HOST_FILES, str(secrets)) if os.path.exists(path)),
+    ]
+    return [dict(zip(("destination", "type", "source", "options"), row, strict=True)) for row in rows]
+
+
+class Container:
+    """The container of one task. `scratch` holds its changes to the image, which last for one start."""
+
+    def __init__(self, launch: Launch, scratch: Path, secrets: Path) -> None:
+        self._launch = launch
+        self._bundle = Path(launch.bundle)
+        self._scratch = scratch
+        self._secrets = secrets
+        self._is_root = os.geteuid() == 0
+
+    def start_failure(self) -> str:
+        """Return why runc could not start the command, or "" if it could."""
+        with suppress(OSError, ValueError, KeyError):
+            for entry in map(json.loads, (self._scratch / "runc.log").read_bytes().splitlines()):
+                if entry["level"] == "error" and entry["msg"].startswith("runc run failed"):
+                    return str(entry["msg"])
+        return ""
+
+    def run(self, variables: Mapping[str, str]) -> NoReturn:
+        """Become the keeper, and exit as the container does. Raises OSError or ValueError, in the keeper or in its child."""
+        runc = find_runc()
+        if runc is None or not IS_LINUX:
+            raise OSError(errno.ENOENT, "runc is not installed on this node: install it to run images")
+        settings = (self._bundle / SETTINGS_FILE).open("rb")
+        fcntl.flock(settings, fcntl.LOCK_SH)  # keeps the image in the cache
+        process = self._process(json.load(settings), variables)
+        remove_tree(self._scratch)
+        self._scratch.mkdir()
+        self._enter_namespaces()
+        alive_reader, alive_writer = os.pipe()
+        child = os.fork()
+        if child == 0:
+            os.close(alive_writer)
+            prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+            os.set_blocking(alive_reader, False)
+            with suppress(BlockingIOError):
+                os.read(alive_reader, 1)
+                os._exit(1)  # the keeper died before the signal was requested
+            self._exec_runc(runc, process)
+        close_descriptors(keep=[settings.fileno(), alive_writer])
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        os._exit(code if code >= 0 else 128 - code)
+
+    def _process(self, image: Mapping[str, Any], variables: Mapping[str, str]) -> dict[str, Any]:
+        command = self._launch.command or image["command"]
+        if not command:
+            raise ValueError("the image has neither an Entrypoint nor a Cmd: set `command`")
+        uid, gid = (image["uid"], image["gid"]) if self._is_root else (0, 0)
+        if self._is_root:
+            for path in (self._secrets, *self._secrets.iterdir()):
+                os.chown(path, uid, gid, follow_symlinks=False)
+        environment = {"PATH": SYSTEM_PATH, "HOME": image["home"], **image["environment"], **variables}
+        held = _CAPABILITIES if uid == 0 else []
+        return {
+            "args": command,
+            "env": [f"{name}={value}" for name, value in environment.items()],
+            "cwd": image["directory"],
+            "user": {"uid": uid, "gid": gid},
+            "capabilities": {"bounding": _CAPABILITIES, "effective": held, "permitted": held},
+            "noNewPrivileges": True,
+        }
+
+    def _enter_namespaces(self) -> None:
+        uid = os.geteuid()
+        gid = os.getegid()
+        flags = _CLONE_NEWNS | _CLONE_NEWPID | (0 if self._is_root else _CLONE_NEWUSER)
+        checked(libc.unshare(flags), "create the namespaces of a container")
+        if not self._is_root:
+            for name, content in (("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1")):
+                Path("/proc/self", name).write_bytes(content.encode())
+        _mount("none", "/", "", _MS_ALL_PRIVATE)
+
+    def _writable_root(self) -> Path | None:
+        """Return an overlay on the image, or None if the file system does not support one."""
+        upper, work, merged = (self._scratch / name for name in ("upper", "work", "merged"))
+        for path in (upper, work, merged):
+            path.mkdir()
+        options = f"lowerdir={self._bundle / ROOT_DIRECTORY},upperdir={upper},workdir={work}"
+        try:
+            _mount("overlay", merged, "overlay", 0, options if self._is_root else f"{options},userxattr")
+        except OSError:
+            return None
+        return merged
+
+    def _exec_runc(self, runc: str, process: dict[str, Any]) -> NoReturn:
+        os.umask(0o022)
+        _mount("proc", "/proc", "proc", _MS_RESTRICTED)
+        for _, _, point in cgroup_mounts():
+            _mount("none", point, "", _MS_REMOUNT_READ_ONLY | _MS_RESTRICTED)
+        overlay = self._writable_root()
+        configuration = {
+            "ociVersion": "1.0.2",
+            "process": process,
+            "root": {"path": str(overlay or self._bundle / ROOT_DIRECTORY), "readonly": overlay is None},
+            "mounts": _mounts(self._secrets, self._is_root),
+            "linux": {
+                "namespaces": [{"type": kind} for kind in ("pid", "ipc", "uts", "mount")],
+                "maskedPaths": _MASKED,
+                "readonlyPaths": _READ_ONLY,
+            },
+        }
+        (self._scratch / "config.json").write_bytes(json.dumps(configuration).encode())
+        os.chdir(self._scratch)
+        options = ["--root", str(self._scratch / "state"), "--log", "runc.log", "--log-format", "json", "--rootless", "true"]
+        os.execve(runc, ["runc", *options, "run", f"loggos-task-{self._launch.task}"], {"PATH": SYSTEM_PATH, "GOMAXPROCS": "1"})

@@ -1,0 +1,101 @@
+"""The files in a runner's directory."""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The paths below `root`. If `root` has the mode 2770, its group may use the socket and `downloads`."""
+
+    root: Path
+
+    @property
+    def socket(self) -> Path:
+        """The Unix socket on which the runner listens."""
+        return self.root / "runner.sock"
+
+    @property
+    def lock(self) -> Path:
+        """The file that the one runner of this directory keeps locked."""
+        return self.root / "runner.lock"
+
+    @property
+    def shims_lock(self) -> Path:
+        """The file that stays locked until a runner and all its shims have exited."""
+        return self.root / "shims.lock"
+
+    @property
+    def own_log(self) -> Path:
+        """The standard error of a runner that an agent has started."""
+        return self.root / "runner.log"
+
+    @property
+    def downloads(self) -> Path:
+        """Where the agent, which may be another user, stores archives for `prepare` commands."""
+        return self.root / "downloads"
+
+    @property
+    def cache(self) -> Path:
+        """Where `prepare` commands keep what they build."""
+        return self.root / "cache"
+
+    @property
+    def tasks(self) -> Path:
+        """One directory for each task that has not been forgotten."""
+        return self.root / "tasks"
+
+    @property
+    def logs(self) -> Path:
+        """One directory for each task whose output is kept."""
+        return self.root / "logs"
+
+    def task(self, task: int) -> Path:
+        """Return the directory that holds everything of a task but its output."""
+        return self.tasks / str(task)
+
+    def secrets(self, task: int) -> Path:
+        """Return a task's $LOGGOS_SECRETS, which is the same path inside a container."""
+        return self.task(task) / "secrets"
+
+    def output(self, task: int) -> Path:
+        """Return the directory of a task's output."""
+        return self.logs / str(task)
+
+    def is_shared(self) -> bool:
+        """Return whether the directory was set up for an agent that is another user: set-group-ID and writable by the group."""
+        wanted = stat.S_ISGID | stat.S_IWGRP
+        return self.root.stat().st_mode & wanted == wanted
+
+    def create(self) -> None:
+        """Create the directories that are missing."""
+        self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for private in (self.cache, self.tasks, self.logs):
+            private.mkdir(mode=0o700, exist_ok=True)
+        with suppress(FileExistsError):
+            self.downloads.mkdir(mode=0o700)
+            if self.is_shared():
+                self.downloads.chmod(0o2770)
+
+
+def remove_tree(top: Path) -> None:
+    """Remove a file or a tree as far as possible, including read-only directories. Symbolic links are not followed."""
+    pending = [str(top)]
+    directories = []
+    while pending:
+        path = pending.pop()
+        with suppress(OSError):
+            if stat.S_ISDIR(os.lstat(path).st_mode):
+                directories.append(path)
+                os.chmod(path, 0o700)
+                pending += [os.path.join(path, name) for name in os.listdir(path)]
+            else:
+                os.unlink(path)
+    for path in reversed(directories):
+        with suppress(OSError):
+            os.rmdir(path)

@@ -1,0 +1,81 @@
+"""How a shim holds its task to its limits: through a cgroup, or else by measuring the task's processes every second.
+
+Polling enforces memory and the number of processes, up to a second late. It has neither CPU weights nor quotas.
+RLIMIT_AS is not used, because programs map far more memory than they touch.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+from typing import Final
+
+from loggos.fleet.runner.cgroups import Cgroup
+from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.processes import descendants, proportional_bytes, read_process, send_signal
+
+POLL_MS: Final = 1_000
+NICENESS: Final = 5  # on a busy CPU a task's process gets a third of the time of one of the node's (F10)
+OOM_SCORE_ADJUSTMENT: Final = 800  # when the host runs out of memory, the kernel kills tasks before the node (F10)
+
+
+def yield_to_node() -> None:
+    """Make the calling process less important than the node, for both CPU and memory."""
+    os.nice(NICENESS)
+    with suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as file:
+        file.write(b"%d" % OOM_SCORE_ADJUSTMENT)
+
+
+def measure(shim: int, cgroup: Cgroup | None) -> tuple[int, int]:
+    """Return the CPU time in milliseconds and the memory in bytes of the task that belongs to a shim."""
+    if cgroup is not None:
+        return cgroup.usage()
+    own = read_process(shim)  # its time includes that of the task's processes that have exited
+    processes = descendants(shim)
+    cpu_ms = sum(process.cpu_ms for process in processes) + (own.cpu_ms if own else 0)
+    return cpu_ms, sum(map(proportional_bytes, processes))
+
+
+class Limiter:
+    """The limits of the calling shim's task. Raises OSError if its cgroup cannot be set up."""
+
+    def __init__(self, launch: Launch, cgroup: Cgroup | None) -> None:
+        self._launch = launch
+        self._polled_kills = 0
+        self.cgroup = cgroup
+        self.has_too_many_processes = False
+        if cgroup is not None:
+            cgroup.create()
+            cgroup.set_weight(launch.cpu_milli)
+            cgroup.limit(launch)
+
+    def allow_start(self) -> None:
+        """Prepare for a start of the command."""
+        self.has_too_many_processes = False
+        if self.cgroup is not None:
+            self.cgroup.limit_processes(self._launch.processes_max)
+
+    def forbid_forks(self) -> None:
+        """Keep the task from outrunning SIGKILL."""
+        if self.cgroup is not None:
+            with suppress(OSError):
+                self.cgroup.limit_processes(0)
+
+    def oom_kills(self) -> int:
+        """Return how many of the task's processes were killed for lack of memory."""
+        return self._polled_kills if self.cgroup is None else self.cgroup.oom_kills()
+
+    def poll(self) -> None:
+        """Measure a task that has no cgroup. If it uses too much memory, kill its largest process, as the kernel would."""
+        processes = descendants(os.getpid())
+        self.has_too_many_processes = sum(process.threads for process in processes) > self._launch.processes_max
+        limit = self._launch.memory_mib << 20
+        if sum(process.resident_bytes for process in processes) <= limit:
+            return
+        sizes = {process: proportional_bytes(process) for process in processes}  # forked workers share most of their pages
+        while sum(sizes.values()) > limit:
+            largest = max(sizes, key=sizes.__getitem__)
+            send_signal(largest, signal.SIGKILL)
+            self._polled_kills += 1
+            del sizes[largest]

@@ -1,0 +1,142 @@
+"""Finds, measures and signals the descendants of a process, without ever signalling a reused pid (F7)."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+
+
+@dataclass(frozen=True, slots=True)
+class Process:
+    """A process as it was at one moment. `pid` and `started` together identify it."""
+
+    pid: int
+    parent: int
+    started: str
+    threads: int
+    cpu_ms: int  # including the children that it has waited for
+    resident_bytes: int
+
+
+def _read(path: str) -> bytes:
+    """Return a file of /proc, which is empty if its process has gone."""
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError:
+        return b""
+
+
+def read_process(pid: int) -> Process | None:
+    """Return the process that has this pid, if there is one."""
+    if sys.platform != "linux":
+        return next(iter(_ask_ps(f"-p {pid}")), None)
+    values = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()  # from the third field of proc_pid_stat(5)
+    if not values:
+        return None
+    cpu_ms = sum(map(int, values[11:15])) * 1000 // _TICKS_PER_S
+    return Process(pid, int(values[1]), values[19].decode(), int(values[17]), cpu_ms, int(values[21]) * _PAGE_BYTES)
+
+
+if sys.platform != "linux":
+    import subprocess
+
+    def _ask_ps(selection: str) -> list[Process]:
+        command = ["/bin/ps", *selection.split(), "-o", "pid=,ppid=,rss=,time=,lstart="]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as ps:
+            rows = [line.split(None, 4) for line in ps.communicate()[0].splitlines()]
+        found = []
+        for pid, parent, resident_kib, cpu, started in rows:
+            minutes, _, seconds = cpu.partition(":")
+            cpu_ms = int(minutes) * 60_000 + int(float(seconds) * 1000)
+            found.append(Process(int(pid), int(parent), started.strip(), 1, cpu_ms, int(resident_kib) << 10))
+        return [process for process in found if process.pid != ps.pid]
+
+
+def _listed_children(parent: int) -> list[Process]:
+    try:
+        threads = os.listdir(f"/proc/{parent}/task")
+    except OSError:
+        return []
+    pids = [int(pid) for thread in threads for pid in _read(f"/proc/{parent}/task/{thread}/children").split()]
+    return [child for pid in pids if (child := read_process(pid)) and child.parent == parent]
+
+
+def _children_finder() -> Callable[[int], list[Process]]:
+    """Return a function from a pid to its children. If the kernel does not list children, all processes are read once."""
+    if sys.platform != "linux":
+        everything = _ask_ps("-ax")
+    elif os.path.exists("/proc/thread-self/children"):
+        return _listed_children
+    else:
+        everything = [process for name in os.listdir("/proc") if name.isdigit() and (process := read_process(int(name)))]
+    children = defaultdict(list)
+    for process in everything:
+        children[process.parent].append(process)
+    return children.__getitem__
+
+
+def descendants(root: int, excluded: Collection[int] = ()) -> list[Process]:
+    """Return the processes below `root`, parents first, without the trees of the `excluded` pids."""
+    children_of = _children_finder()
+    found = [child for child in children_of(root) if child.pid not in excluded]
+    for process in found:  # grows during the loop
+        found += children_of(process.pid)
+    return found
+
+
+def proportional_bytes(process: Process) -> int:
+    """Return a process's memory with shared pages divided among their users. This is slower to read than `resident_bytes`."""
+    for line in _read(f"/proc/{process.pid}/smaps_rollup").splitlines():
+        if line.startswith(b"Pss:"):
+            return int(line.split()[1]) << 10
+    return process.resident_bytes
+
+
+def open_pidfd(pid: int) -> int | None:
+    """Return a descriptor that refers to a process, or None if the system has none. Raises ProcessLookupError."""
+    try:
+        return os.pidfd_open(pid)
+    except ProcessLookupError:
+        raise
+    except (AttributeError, OSError):
+        return None
+
+
+def send_signal(process: Process, number: int) -> None:
+    """Signal a process, unless it has ended. The descriptor pins the process before its identity is checked."""
+    with suppress(ProcessLookupError, PermissionError):
+        pidfd = open_pidfd(process.pid)
+        try:
+            present = read_process(process.pid)
+            if present is None or present.started != process.started:
+                return
+            if pidfd is None:
+                os.kill(process.pid, number)
+            else:
+                signal.pidfd_send_signal(pidfd, number)
+        finally:
+            if pidfd is not None:
+                os.close(pidfd)
+
+
+def reap() -> tuple[dict[int, int], bool]:
+    """Wait for the children that have exited. Return their exit codes by pid, and whether any child is left."""
+    codes: dict[int, int] = {}
+    while True:
+        try:
+            pid, status = os.waitpid(-1, os.WNOHANG)
+        except ChildProcessError:
+            return codes, False
+        if pid == 0:
+            return codes, True
+        codes[pid] = os.waitstatus_to_exitcode(status)

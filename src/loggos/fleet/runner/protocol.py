@@ -1,0 +1,92 @@
+"""The messages between an agent and its runner, and between the runner and a shim: JSON objects, one to a line.
+
+An agent opens a connection for each call and sends `{"protocol": 1, "call": NAME, ...}`. The runner answers `{"result": ...}` or
+`{"error": TEXT}`. A runner outlives upgrades of its node, so the two may be of different releases. Therefore an agent omits the
+fields of a launch that have their default, and ignores unknown fields in answers. `VERSION` changes only if a meaning does.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, fields
+from pathlib import Path
+from typing import Any, Final
+
+from loggos.fleet.runner.interface import LastExit, Launch, TaskStatus
+
+VERSION: Final = 1
+MESSAGE_BYTES_MAX: Final = 16 << 20  # a launch with its secrets, or the status of tens of thousands of tasks
+SOCKET_PATH_BYTES_MAX: Final = 103  # sun_path has 108 bytes on Linux and 104 on macOS, including a NUL
+
+Message = dict[str, Any]
+
+
+def encode(message: Message) -> bytes:
+    """Return a message as one line."""
+    return json.dumps(message, separators=(",", ":")).encode() + b"\n"
+
+
+def take_messages(buffer: bytearray) -> list[Message]:
+    """Remove the complete lines from `buffer`, and return their messages. Raises ValueError if one is not JSON."""
+    end = buffer.rfind(b"\n") + 1
+    lines = buffer[:end].splitlines()
+    del buffer[:end]
+    return [json.loads(line) for line in lines]
+
+
+def launch_to_json(launch: Launch) -> Message:
+    """Return the fields of a launch that differ from their defaults."""
+    values = {field.name: value for field in fields(launch) if (value := getattr(launch, field.name)) != field.default}
+    values["environment"] = dict(launch.environment)
+    values["files"] = {name: b64encode(content).decode() for name, content in launch.files.items()}
+    return values
+
+
+def launch_from_json(values: Message) -> Launch:
+    """Return the launch that an agent has sent. Raises ValueError if it asks for something that this runner cannot do."""
+    if unknown := values.keys() - {field.name for field in fields(Launch)}:
+        raise ValueError(f"the runner is too old for {', '.join(sorted(unknown))}: drain the node and restart its runner")
+    converted: Message = {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
+    converted["files"] = {name: b64decode(content) for name, content in values["files"].items()}
+    return Launch(**converted)
+
+
+def status_to_json(status: TaskStatus) -> Message:
+    """Return a task's status as a JSON object."""
+    return asdict(status)
+
+
+def status_from_json(values: Message) -> TaskStatus:
+    """Return the status that `status_to_json` of any release has encoded."""
+    last = values["exit"] and LastExit(**known_fields(LastExit, values["exit"]))
+    return TaskStatus(**known_fields(TaskStatus, values) | {"exit": last})
+
+
+def known_fields(record: Any, values: Message) -> Message:
+    """Return those of `values` that are fields of the dataclass `record`."""
+    return {field.name: values[field.name] for field in fields(record) if field.name in values}
+
+
+@contextmanager
+def socket_address(path: Path) -> Iterator[str]:
+    """Yield an address by which the Unix socket at `path` can be bound or reached, however long the path is."""
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+        yield str(path)
+    elif sys.platform == "linux":
+        directory = os.open(path.parent, os.O_PATH)
+        try:
+            yield f"/proc/self/fd/{directory}/{path.name}"
+        finally:
+            os.close(directory)
+    else:
+        link = Path(f"/tmp/loggos-{os.urandom(8).hex()}")
+        link.symlink_to(path.parent)
+        try:
+            yield str(link / path.name)
+        finally:
+            link.unlink()

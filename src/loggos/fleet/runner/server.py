@@ -1,0 +1,272 @@
+"""The runner's process: it takes over its directory, answers calls on its socket, and ends its tasks when it is shut down."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import selectors
+import signal
+import socket
+import time
+from base64 import b64encode
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.runner import kernel
+from loggos.fleet.runner.cgroups import Cgroup, claim_cgroup
+from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.logs import read_log
+from loggos.fleet.runner.processes import open_pidfd, read_process
+from loggos.fleet.runner.protocol import MESSAGE_BYTES_MAX, VERSION, Message, encode, socket_address, take_messages
+from loggos.fleet.runner.shim import KILL_AGAIN_MS
+from loggos.fleet.runner.supervisor import Supervisor
+
+CONNECTIONS_MAX: Final = 256  # beyond it, the oldest is closed
+WAIT_MS_MAX: Final = 3_600_000  # of one `status` call
+SHUTDOWN_MS: Final = 30_000  # the longest grace of a task at SIGTERM; below systemd's 90 s
+ABANDONED_MS: Final = 1_000  # the grace of tasks after the owner has ended
+SHIM_EXIT_MS: Final = 3_000  # after the grace, until a shim is killed
+RECOVERY_MS: Final = 20_000  # for the processes of an earlier runner to die
+OWNER_POLL_MS: Final = 1_000  # where the system has no pidfd
+
+
+class RunnerStartError(LoggosError):
+    """A runner cannot take over its directory."""
+
+
+class RunnerExistsError(RunnerStartError):
+    """Another runner uses the directory."""
+
+
+@dataclass(slots=True)
+class _Call:
+    """One connection, which carries one request and its answer."""
+
+    connection: socket.socket
+    received: bytearray = field(default_factory=bytearray)
+    unsent: bytes = b""
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _clear_predecessor(layout: Layout, cgroup: Cgroup | None, shims_lock: int) -> None:
+    """Return once no process of an earlier runner is left, so that its tasks may be reported as lost (F7)."""
+    give_up_ms = now_ms() + RECOVERY_MS
+    while True:
+        survivors = [child for child in (cgroup.children() if cgroup else ()) if not child.destroy()]
+        if _try_lock(shims_lock) and not survivors:
+            return
+        if now_ms() > give_up_ms:
+            raise RunnerStartError(f"tasks of an earlier runner in {layout.root} do not die: check for a hung disk, or reboot")
+        time.sleep(KILL_AGAIN_MS / 1000)
+
+
+def _listen(layout: Layout) -> socket.socket:
+    layout.socket.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    previous = os.umask(0o117 if layout.is_shared() else 0o177)  # using the socket is running code as this user (F11)
+    try:
+        with socket_address(layout.socket) as address:
+            listener.bind(address)
+    finally:
+        os.umask(previous)
+    listener.listen(CONNECTIONS_MAX)
+    listener.setblocking(False)
+    return listener
+
+
+def serve(directory: Path, hidden: Sequence[Path] = (), owner_pid: int = 0, may_use_cgroups: bool = True) -> None:
+    """Run a runner until it is shut down, or until the process `owner_pid` ends. Raises RunnerStartError or OSError."""
+    layout = Layout(directory.resolve())
+    hidden = [path.resolve() for path in hidden]
+    layout.create()
+    os.chdir("/")
+    if not _try_lock(os.open(layout.lock, os.O_RDWR | os.O_CREAT, 0o600)):
+        raise RunnerExistsError(f"another runner uses {layout.root}: stop it first, or choose another directory")
+    kernel.prctl(kernel.PR_SET_NAME, b"loggos-runner")
+    kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
+    identity = layout.lock.stat()
+    claim = partial(claim_cgroup, f"loggos-{identity.st_dev:x}-{identity.st_ino:x}")
+    shims_lock = os.open(layout.shims_lock, os.O_RDWR | os.O_CREAT, 0o600)
+    cgroup = claim() if may_use_cgroups else None
+    try:
+        _clear_predecessor(layout, cgroup, shims_lock)
+        if cgroup is not None and not all(path.exists() for path in cgroup.directories.values()):
+            cgroup = claim()  # the last shim of the earlier runner has removed it
+        selector = selectors.DefaultSelector()
+        Server(layout, Supervisor(layout, cgroup, hidden, selector, shims_lock), selector, owner_pid).run()
+    finally:
+        layout.socket.unlink(missing_ok=True)
+        if cgroup is not None:
+            cgroup.destroy()
+
+
+class Server:
+    """The runner's event loop. No call blocks it: a `status` or `shut_down` call that must wait is answered later."""
+
+    def __init__(self, layout: Layout, supervisor: Supervisor, selector: selectors.BaseSelector, owner_pid: int) -> None:
+        self._layout = layout
+        self._supervisor = supervisor
+        self._selector = selector
+        self._calls: dict[socket.socket, _Call] = {}  # oldest first
+        self._waiting: dict[socket.socket, tuple[int, int]] = {}  # the version that each `status` call has, and when it is due
+        self._kill_at_ms = 0  # set during a shutdown
+        self._signals = kernel.signal_pipe(signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+        self._listener = _listen(layout)
+        selector.register(self._signals, selectors.EVENT_READ, self._on_signals)
+        selector.register(self._listener, selectors.EVENT_READ, self._accept)
+        self._polled_owner = None
+        if owner_pid:
+            self._watch_owner(owner_pid)
+
+    def run(self) -> None:
+        """Serve until a shutdown has ended all tasks. Connections stay open, so their callers see the process exit."""
+        while not (self._kill_at_ms and self._supervisor.is_idle):
+            for key, _ in self._selector.select(self._timeout_s()):
+                key.data()
+            if self._supervisor.is_clearing:
+                self._supervisor.collect()
+            if (owner := self._polled_owner) and getattr(read_process(owner.pid), "started", None) != owner.started:
+                self._shut_down(ABANDONED_MS)
+            if 0 < self._kill_at_ms <= now_ms():
+                self._supervisor.kill_shims()
+                self._kill_at_ms = now_ms() + SHIM_EXIT_MS
+            for connection, (version, due_ms) in list(self._waiting.items()):
+                if version != self._supervisor.version or due_ms <= now_ms():
+                    self._answer(self._calls[connection], {"result": asdict(self._supervisor.status())})
+        for connection in self._calls:
+            connection.detach()
+
+    def _timeout_s(self) -> float | None:
+        delays_ms = [due_ms - now_ms() for _, due_ms in self._waiting.values()]
+        if self._kill_at_ms:
+            delays_ms.append(self._kill_at_ms - now_ms())
+        if self._supervisor.is_clearing:
+            delays_ms.append(KILL_AGAIN_MS)
+        if self._polled_owner:
+            delays_ms.append(OWNER_POLL_MS)
+        return max(min(delays_ms), 0) / 1000 if delays_ms else None
+
+    def _watch_owner(self, pid: int) -> None:
+        try:
+            pidfd = open_pidfd(pid)
+        except ProcessLookupError:
+            self._shut_down(ABANDONED_MS)
+            return
+        if pidfd is not None:
+            self._selector.register(pidfd, selectors.EVENT_READ, partial(self._on_owner_exit, pidfd))
+        elif owner := read_process(pid):
+            self._polled_owner = owner
+        else:
+            self._shut_down(ABANDONED_MS)
+
+    def _on_owner_exit(self, pidfd: int) -> None:
+        self._selector.unregister(pidfd)
+        self._shut_down(ABANDONED_MS)
+
+    def _on_signals(self) -> None:
+        if set(os.read(self._signals, 4096)) - {signal.SIGCHLD}:
+            self._shut_down(SHUTDOWN_MS)
+        self._supervisor.collect()
+
+    def _shut_down(self, grace_ms: int) -> None:
+        kill_at_ms = now_ms() + grace_ms + SHIM_EXIT_MS
+        if not self._kill_at_ms or kill_at_ms < self._kill_at_ms:
+            self._kill_at_ms = kill_at_ms
+            self._supervisor.stop_all(grace_ms)
+
+    def _accept(self) -> None:
+        try:
+            connection, _ = self._listener.accept()
+        except OSError:
+            time.sleep(KILL_AGAIN_MS / 1000)  # out of descriptors, probably; the listener stays readable
+            return
+        if len(self._calls) >= CONNECTIONS_MAX:
+            self._close(next(iter(self._calls.values())))
+        connection.setblocking(False)
+        call = self._calls[connection] = _Call(connection)
+        self._selector.register(connection, selectors.EVENT_READ, partial(self._receive, call))
+
+    def _close(self, call: _Call) -> None:
+        if self._calls.pop(call.connection, None):
+            self._waiting.pop(call.connection, None)
+            self._selector.unregister(call.connection)
+            call.connection.close()
+
+    def _receive(self, call: _Call) -> None:
+        data = b""
+        with suppress(OSError):
+            data = call.connection.recv(1 << 18)
+        call.received += data
+        if not data or len(call.received) > MESSAGE_BYTES_MAX:
+            self._close(call)
+        elif b"\n" in data:
+            try:
+                answer = self._handle(call, take_messages(call.received)[0])
+            except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+                answer = {"error": "the request is malformed"}  # the error's own text might quote a secret
+            except OSError as error:
+                answer = {"error": str(error)}
+            if answer is not None:
+                self._answer(call, answer)
+
+    def _handle(self, call: _Call, request: Message) -> Message | None:
+        """Carry out a request, and return its answer, or None if that comes later."""
+        if request["protocol"] != VERSION:
+            return {"error": f"it speaks protocol {VERSION}, not {request['protocol']}: drain the node and restart its runner"}
+        result: object = None
+        match request["call"]:
+            case "status":
+                self._waiting[call.connection] = (int(request["after"]), now_ms() + min(int(request["wait_ms"]), WAIT_MS_MAX))
+                return None
+            case "shut_down":
+                self._shut_down(min(int(request["grace_ms"]), SHUTDOWN_MS))
+                return None
+            case "start" if self._kill_at_ms:
+                return {"error": "it is shutting down"}
+            case "start":
+                self._supervisor.start(request["launch"])
+            case "renew":
+                for task, deadline_ms in request["deadlines_ms"]:
+                    self._supervisor.renew(int(task), int(deadline_ms))
+            case "stop":
+                self._supervisor.stop(int(request["task"]))
+            case "forget":
+                self._supervisor.forget(int(request["task"]))
+            case "usage":
+                result = [asdict(usage) for usage in self._supervisor.usage()]
+            case "read_log":
+                directory = self._layout.output(int(request["task"]))
+                chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))
+                result = {"offset": chunk.offset, "data": b64encode(chunk.data).decode(), "end": chunk.end}
+            case unknown:
+                return {"error": f"it does not know the call {unknown!r}: drain the node and restart its runner"}
+        return {"result": result}
+
+    def _answer(self, call: _Call, answer: Message) -> None:
+        self._waiting.pop(call.connection, None)
+        call.unsent = encode(answer)
+        self._selector.modify(call.connection, selectors.EVENT_WRITE, partial(self._send, call))
+        self._send(call)
+
+    def _send(self, call: _Call) -> None:
+        try:
+            call.unsent = call.unsent[call.connection.send(call.unsent) :]
+        except BlockingIOError:
+            return
+        except OSError:
+            call.unsent = b""
+        if not call.unsent:
+            self._close(call)

@@ -1,0 +1,266 @@
+"""The runner's table of tasks: it forks their shims, follows their reports, and cleans up after a shim or a runner that died.
+
+A task's directory exists from before its first process until it is forgotten, and gets the file `status.json` when the task ends.
+So a directory without that file is a task that an earlier runner has lost.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import selectors
+import signal
+import socket
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NoReturn
+
+from loggos.fleet.runner.cgroups import Cgroup
+from loggos.fleet.runner.interface import Ending, LastExit, Launch, RunnerStatus, TaskStatus, Usage
+from loggos.fleet.runner.kernel import close_descriptors, now_ms
+from loggos.fleet.runner.layout import Layout, remove_tree
+from loggos.fleet.runner.limits import measure
+from loggos.fleet.runner.logs import LogBudget
+from loggos.fleet.runner.ports import PortPool, usable_ports
+from loggos.fleet.runner.processes import descendants, reap, send_signal
+from loggos.fleet.runner.protocol import Message, encode, launch_from_json, status_from_json, status_to_json, take_messages
+from loggos.fleet.runner.sandbox import explain, remove_scratch
+from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
+
+_STATUS_FILE: Final = "status.json"
+
+
+@dataclass(slots=True)
+class _Task:
+    status: TaskStatus
+    shim: int = 0  # its pid, until it has been waited for
+    control: socket.socket | None = None
+    received: bytearray = field(default_factory=bytearray)
+    cgroup: Cgroup | None = None
+    deadline_ms: int = 0
+    cpu_ms: int = 0
+    is_stopped: bool = False
+    final: TaskStatus | None = None  # the shim's last report, which is published once the shim has exited
+
+
+class Supervisor:
+    """The tasks of one runner. The shims' sockets are registered with `selector`, each with its handler as data."""
+
+    def __init__(
+        self, layout: Layout, cgroup: Cgroup | None, hidden: Sequence[Path], selector: selectors.BaseSelector, shims_lock: int
+    ) -> None:
+        self._layout = layout
+        self._cgroup = cgroup
+        self._hidden = hidden
+        self._selector = selector
+        self._shims_lock = shims_lock
+        self._ports = PortPool(usable_ports())
+        self._logs = LogBudget(layout)
+        self._tasks: dict[int, _Task] = {}
+        self._live: dict[int, _Task] = {}  # those that have not ended
+        self.version = time.time_ns() // 1000
+        for name in os.listdir(layout.tasks):
+            if name.isdecimal():
+                self._recover(int(name))
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all tasks have ended."""
+        return not self._live
+
+    @property
+    def is_clearing(self) -> bool:
+        """Whether a task has outlived its shim, so that `collect` must be called again soon."""
+        return any(not task.shim for task in self._live.values())
+
+    def status(self) -> RunnerStatus:
+        """Return all tasks that have not been forgotten."""
+        mode = "polling" if self._cgroup is None else self._cgroup.mode
+        return RunnerStatus(self.version, mode, tuple(task.status for task in self._tasks.values()))
+
+    def usage(self) -> list[Usage]:
+        """Return what each task uses. CPU time never decreases, although polling can miss a process that is just exiting."""
+        usages = []
+        for number, task in self._tasks.items():
+            memory_bytes = 0
+            if task.shim:
+                with suppress(OSError):  # the shim has not created the cgroup yet, or has removed it
+                    cpu_ms, memory_bytes = measure(task.shim, task.cgroup)
+                    task.cpu_ms = max(task.cpu_ms, cpu_ms)
+            usages.append(Usage(number, task.cpu_ms, memory_bytes))
+        return usages
+
+    def start(self, values: Message) -> None:
+        """Start the task of an encoded launch, unless its id is known. A failure becomes the task's ending."""
+        number = int(values["task"])
+        if number in self._tasks:
+            return
+        task = self._add(number)
+        try:
+            self._layout.task(number).mkdir(mode=0o700, exist_ok=True)
+            self._logs.open(number)
+            launch = launch_from_json(values)
+            if launch.port is not None:
+                task.status = replace(task.status, port=self._ports.reserve(launch.port))
+            self._fork_shim(task, launch)
+        except (OSError, ValueError) as error:
+            self._end(task, "not_started", explain(error))
+        except (TypeError, KeyError, AttributeError, OverflowError):
+            self._end(task, "not_started", "the agent sent a malformed launch")
+
+    def renew(self, number: int, deadline_ms: int) -> None:
+        """Move a task's deadline, if it has one."""
+        task = self._live.get(number)
+        if task is not None and 0 < task.deadline_ms < deadline_ms:
+            task.deadline_ms = deadline_ms
+            self._send(task, {"deadline_ms": deadline_ms})
+
+    def stop(self, number: int) -> None:
+        """Stop a task, or record an unknown one as ended."""
+        if number not in self._tasks:
+            self._end(self._add(number), "stopped", "it was stopped before it started")
+        elif (task := self._live.get(number)) and not task.is_stopped:
+            task.is_stopped = True
+            self._send(task, {"stop": "stopped", "detail": "", "grace_ms": sys.maxsize})
+
+    def stop_all(self, grace_ms: int) -> None:
+        """Stop all tasks within `grace_ms`. They count as lost, since the cluster did not ask for it."""
+        for task in self._live.values():
+            self._send(task, {"stop": "lost", "detail": "the runner was shut down", "grace_ms": grace_ms})
+
+    def kill_shims(self) -> None:
+        """Kill the shims that are left. Their pids are certain, because they have not been waited for."""
+        for task in self._live.values():
+            if task.shim:
+                os.kill(task.shim, signal.SIGKILL)
+
+    def forget(self, number: int) -> None:
+        """Drop a task if it has ended."""
+        if number in self._tasks and number not in self._live:
+            del self._tasks[number]
+            remove_tree(self._layout.task(number))
+            self.version += 1
+
+    def collect(self) -> None:
+        """End the tasks whose shims have exited. If a shim was killed, its processes are killed and waited for first (F7)."""
+        codes, _ = reap()
+        for task in list(self._live.values()):
+            if task.shim in codes:
+                task.shim = 0
+                while task.control is not None and self._on_report(task):
+                    pass
+                self._disconnect(task)
+                if task.final is not None:
+                    self._publish_end(task, task.final)
+        if not self.is_clearing:
+            return
+        orphans = descendants(os.getpid(), excluded={task.shim for task in self._live.values()})
+        for process in orphans:
+            send_signal(process, signal.SIGKILL)
+        for task in [task for task in self._live.values() if not task.shim]:
+            is_cgroup_gone = task.cgroup is None or task.cgroup.destroy()
+            if is_cgroup_gone and not orphans:
+                remove_scratch(self._layout, task.status.task)
+                if 0 < task.deadline_ms <= now_ms():
+                    self._end(task, "lease_expired", LEASE_EXPIRED)
+                else:
+                    self._end(task, "lost", "its shim died")
+
+    def _add(self, number: int) -> _Task:
+        task = self._tasks[number] = self._live[number] = _Task(TaskStatus(number, "preparing"))
+        self.version += 1
+        return task
+
+    def _recover(self, number: int) -> None:
+        remove_scratch(self._layout, number)
+        try:
+            self._tasks[number] = _Task(status_from_json(json.loads((self._layout.task(number) / _STATUS_FILE).read_bytes())))
+        except (OSError, ValueError, KeyError, TypeError):
+            self._end(self._add(number), "lost", "the runner or its host was restarted")
+
+    def _fork_shim(self, task: _Task, launch: Launch) -> None:
+        task.cgroup = self._cgroup and self._cgroup.child(f"task-{launch.task}")
+        task.deadline_ms = launch.deadline_ms
+        task.control, theirs = socket.socketpair()
+        with theirs:
+            task.control.setblocking(False)
+            self._selector.register(task.control, selectors.EVENT_READ, partial(self._on_report, task))
+            task.shim = os.fork()
+            if task.shim == 0:
+                self._become_shim(task, launch, theirs)
+
+    def _become_shim(self, task: _Task, launch: Launch, control: socket.socket) -> NoReturn:
+        try:
+            gc.freeze()  # keeps the runner's pages shared, and its objects from closing descriptors that the shim has reused
+            signal.set_wakeup_fd(-1)
+            os.setsid()
+            close_descriptors(keep=[control.fileno(), self._shims_lock])
+            runner = os.getppid()
+            Shim(launch, task.status.port, control, self._layout, task.cgroup, self._hidden).run()
+            if task.cgroup is not None and self._cgroup is not None:
+                task.cgroup.destroy()
+                if os.getppid() != runner:
+                    self._cgroup.remove()  # succeeds for the last shim of a runner that has died
+        finally:
+            if (error := sys.exception()) is not None:
+                sys.excepthook(type(error), error, error.__traceback__)
+            os._exit(0 if error is None else 1)
+
+    def _send(self, task: _Task, message: Message) -> None:
+        if task.control is not None:
+            with suppress(OSError):  # the shim has exited, or has not read hundreds of messages; its deadline still holds
+                task.control.send(encode(message))
+
+    def _on_report(self, task: _Task) -> bool:
+        """Handle what a shim has sent, and return whether there was anything."""
+        if task.control is None:
+            return False
+        try:
+            data = task.control.recv(1 << 16)
+        except BlockingIOError:
+            return False
+        except ConnectionError:
+            data = b""
+        if not data:
+            self._disconnect(task)
+        task.received += data
+        for message in take_messages(task.received):
+            if "cpu_ms" in message:
+                task.cpu_ms = max(task.cpu_ms, message["cpu_ms"])
+            elif "rotated" in message:
+                self._logs.trim(self._live)
+            elif (status := status_from_json(message["status"])).phase == "ended":
+                task.final = status
+            else:
+                task.status = status
+                self.version += 1
+        return bool(data)
+
+    def _disconnect(self, task: _Task) -> None:
+        if task.control is not None:
+            self._selector.unregister(task.control)
+            task.control.close()
+            task.control = None
+
+    def _end(self, task: _Task, ending: Ending, detail: str) -> None:
+        last = LastExit(ending, detail=detail, wall_ms=time.time_ns() // 1_000_000)
+        self._disconnect(task)
+        self._publish_end(task, replace(task.status, phase="ended", pid=0, exit=last))
+
+    def _publish_end(self, task: _Task, status: TaskStatus) -> None:
+        task.status = status
+        del self._live[status.task]
+        self.version += 1
+        if status.port:
+            self._ports.release(status.port)
+        self._logs.close(status.task)
+        self._logs.trim(self._live)
+        with suppress(OSError):  # without the file, a later runner reports the task as lost
+            self._layout.task(status.task).mkdir(mode=0o700, exist_ok=True)
+            (self._layout.task(status.task) / _STATUS_FILE).write_bytes(encode(status_to_json(status)))
