@@ -21,6 +21,13 @@ from loggos.fleet.scheduler.shapes import TaskShape
 NodeFilter = Callable[[NodeState, Devices], bool]  # a test beyond the shape: topology or a reservation
 
 
+def both(first: NodeFilter | None, second: NodeFilter) -> NodeFilter:
+    """Return a filter that allows the placements that both filters allow."""
+    if first is None:
+        return second
+    return lambda node_state, devices: first(node_state, devices) and second(node_state, devices)
+
+
 class NodeChoice(NamedTuple):
     """A possible placement of a task: a node, GPUs on it, and a cost by which placements sort, cheapest first.
 
@@ -80,6 +87,21 @@ class CandidateHeap:
         for choice in popped:
             heapq.heappush(heap, choice)
         found.sort(key=lambda pair: pair[1])
+        return found
+
+    def accepted(self, accept: NodeFilter | None) -> list[tuple[NodeState, NodeChoice]]:
+        """Return the cheapest placement on every node that fits a task and that the filter `accept` allows, in no order."""
+        self._refresh()
+        nodes = self.fleet.node_states
+        found = []
+        for choice in self._heap:
+            node_state = nodes[choice.number]
+            if node_state is None or node_state.version != choice.version:
+                continue
+            if accept is None or accept(node_state, choice.devices):
+                found.append((node_state, choice))
+            elif self.shape.gpus and (other := self._best_accepted(node_state, accept)):
+                found.append((node_state, other))
         return found
 
     def _best_accepted(self, node_state: NodeState, accept: NodeFilter) -> NodeChoice | None:

@@ -1,6 +1,7 @@
 """The state of a fleet: its nodes, its jobs and their placements. Events and applied decisions change it.
 
-- Every running task fits on its node, which `place` asserts. Each task is exactly one of pending, running and ended.
+- Every running task fits on its node or the node is closed, which `place` asserts. Each task is exactly one of pending, running
+  and ended.
 - Nodes are numbered in the order of joining. The number of a node that left is reused, so numbers stay small.
 - Caches of per-node data (candidates.py) follow `changes_since`, and are rebuilt when it returns None.
 - This module makes no decisions.
@@ -43,10 +44,11 @@ class RunningTask(NamedTuple):
 class JobState:
     """The scheduler's record of one job: its specification, and which of its tasks are waiting or running.
 
-    `down` holds the waiting tasks that had been running and were interrupted, for example by preemption.
+    `down` holds the waiting tasks that had been running and were interrupted, for example by preemption. `unready` counts
+    the tasks that a view (view.py) lists as not yet ready.
     """
 
-    __slots__ = ("_domain_counts", "arrival", "down", "job", "pending", "running", "shape")
+    __slots__ = ("_domain_counts", "arrival", "down", "job", "pending", "running", "shape", "unready")
 
     def __init__(self, job: Job, shape: TaskShape, arrival: int) -> None:
         self.job = job
@@ -55,6 +57,7 @@ class JobState:
         self.pending = list(range(job.count))  # a heap
         self.running: dict[int, RunningTask] = {}
         self.down: dict[int, None] = {}
+        self.unready = 0
         self._domain_counts: dict[str, dict[str, int]] = {}
 
     @property
@@ -69,9 +72,10 @@ class JobState:
         """
         if self.job.disruptions is None:
             return len(self.running)
+        down = len(self.down) + self.unready
         if self.job.gang:
-            return len(self.running) if self.job.disruptions and not self.down else 0
-        return max(0, min(len(self.running), self.job.disruptions - len(self.down)))
+            return len(self.running) if self.job.disruptions and not down else 0
+        return max(0, min(len(self.running), self.job.disruptions - down))
 
     def gang_size(self) -> int:
         """Return how many tasks must run together: the requested gang size, or all unfinished tasks if they are fewer."""
@@ -135,6 +139,8 @@ class Fleet:
         self.freed = 0  # increases when resources become free, so that unschedulable shapes are retried
         self.running_at: dict[int, int] = {}  # priority → the number of running preemptible tasks
         self.tasks_seen = 0
+        self.families: dict[str, dict[str, JobState]] = {}  # the jobs that are spread together, by `SoftSpread.family`
+        self._ports: dict[str, int] = {}  # the resources that stand for ports, with the amount that every node has
         self._shapes: dict[object, TaskShape] = {}
         self._kinds: dict[object, int] = {}
         self._changes: list[int] = []
@@ -158,10 +164,12 @@ class Fleet:
         Equal requirements get the same object.
         """
         totals = tuple(request.totals().items())
-        key = (totals, request.gpus, request.gpu_milli, constraints, tolerates)
+        key = (totals, request.gpus, request.gpu_milli, request.ports, constraints, tolerates)
         shape = self._shapes.get(key)
         if shape is None:
-            needs = tuple(sorted((self._index(name), amount) for name, amount in totals if name != GPU))
+            ports = {f"port {port}": 1 for port in request.ports}
+            self._ports.update(ports)
+            needs = tuple(sorted((self._index(name), amount) for name, amount in (*totals, *ports.items()) if name != GPU))
             milli = request.gpu_milli if request.gpus else DEVICE_MILLI
             shape = TaskShape(needs, request.gpus, milli, constraints, tolerates, totals, len(self._shapes))
             self._shapes[key] = shape
@@ -220,7 +228,8 @@ class Fleet:
             self.devices_max = node.gpus
             self.epoch += 1
         number = heapq.heappop(self._free_numbers) if self._free_numbers else len(self.node_states)
-        capacity = FreeResources(tuple(node.amounts.get(name, 0) for name in self.resources), (DEVICE_MILLI,) * node.gpus)
+        amounts = tuple(node.amounts.get(name, self._ports.get(name, 0)) for name in self.resources)
+        capacity = FreeResources(amounts, (DEVICE_MILLI,) * node.gpus)
         node_state = NodeState(number, node, self._kind(node), capacity, 0)
         if number == len(self.node_states):
             self.node_states.append(None)
@@ -260,6 +269,8 @@ class Fleet:
         state = JobState(job, self.shape(job.request, job.constraints, job.tolerates), self._arrivals)
         self.jobs[job.name] = self.waiting[job.name] = state
         self.tasks_seen += job.count
+        if job.soft_spread is not None:
+            self.families.setdefault(job.soft_spread.family, {})[job.name] = state
         for rule in job.affinity:
             if not rule.near:
                 self.anti_affinity.setdefault(rule.job, {})[Affinity(job.name, False, rule.key)] = None
@@ -272,6 +283,11 @@ class Fleet:
     def _forget(self, job: Job) -> None:
         del self.jobs[job.name]
         self.waiting.pop(job.name, None)
+        if job.soft_spread is not None:
+            family = self.families[job.soft_spread.family]
+            del family[job.name]
+            if not family:
+                del self.families[job.soft_spread.family]
         for rule in job.affinity:
             self.anti_affinity.get(rule.job, {}).pop(Affinity(job.name, False, rule.key), None)
 
@@ -287,13 +303,7 @@ class Fleet:
     def place(self, task: TaskId, node_state: NodeState, devices: Devices, now_s: float) -> None:
         """Start a pending task on a node, where it must fit."""
         state = self.jobs[task.job]
-        if state.pending[0] == task.number:
-            heapq.heappop(state.pending)
-        else:
-            state.pending.remove(task.number)
-            heapq.heapify(state.pending)
-        if not state.pending:
-            del self.waiting[task.job]
+        self.drop_pending(task)
         state.down.pop(task.number, None)
         self._version += 1
         node_state.add_task(task, state.shape, devices, self._version)
@@ -313,6 +323,17 @@ class Fleet:
         self.waiting[task.job] = state
         if not undo:
             state.down[task.number] = None
+
+    def drop_pending(self, task: TaskId) -> None:
+        """Take a task out of its job's pending tasks without starting it."""
+        state = self.jobs[task.job]
+        if state.pending[0] == task.number:
+            heapq.heappop(state.pending)
+        else:
+            state.pending.remove(task.number)
+            heapq.heapify(state.pending)
+        if not state.pending:
+            del self.waiting[task.job]
 
     def _release(self, task: TaskId) -> None:
         state = self.jobs[task.job]
@@ -343,15 +364,16 @@ class Fleet:
     def _index(self, name: str) -> int:
         """Return the position of the resource `name`, such as "cpu_milli", in the tuples that hold each node's resource amounts.
 
-        A resource that has not been seen before is appended to those tuples, with a capacity of 0 on all nodes.
+        A resource that has not been seen before is appended to those tuples, with a capacity of 0 on all nodes (1 for a port).
         """
         index = self.resources.get(name)
         if index is None:
             index = self.resources[name] = len(self.resources)
             self.scale.append(1)
+            amount = self._ports.get(name, 0)
             for node_state in self.nodes():
-                node_state.capacity = FreeResources((*node_state.capacity.amounts, 0), node_state.capacity.devices)
-                node_state.free = FreeResources((*node_state.free.amounts, 0), node_state.free.devices)
+                node_state.capacity = FreeResources((*node_state.capacity.amounts, amount), node_state.capacity.devices)
+                node_state.free = FreeResources((*node_state.free.amounts, amount), node_state.free.devices)
         return index
 
 

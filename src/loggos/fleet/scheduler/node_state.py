@@ -68,6 +68,11 @@ class FreeResources(NamedTuple):
             devices[number] >= shape.gpu_milli for number in chosen
         )
 
+    @property
+    def is_overdrawn(self) -> bool:
+        """Whether more of some resource is allocated than the node has."""
+        return min(self.amounts + self.devices, default=0) < 0
+
     def options(self, shape: TaskShape) -> tuple[Devices, ...]:
         """Return the sets of GPUs on which a task fits. This alias of `device_options` is kept for users' scoring functions."""
         return self.device_options(shape)
@@ -99,11 +104,13 @@ class NodeState:
         self.version = version
 
     def add_task(self, task: TaskId, shape: TaskShape, chosen: Devices, version: int) -> None:
-        """Allocate this node's resources to a task with the requirements `shape`, on the `chosen` GPUs. The task must fit.
+        """Allocate this node's resources to a task with the requirements `shape`, on the `chosen` GPUs.
 
-        `version` becomes the node's change counter, by which cached scores of the node are recognized as outdated.
+        The task must fit, unless the node is closed: one that has shrunk keeps its tasks. `version` becomes the node's change
+        counter, by which cached scores of the node are recognized as outdated.
         """
-        assert task not in self.tasks and self.free.fits(shape, chosen), f"{task} does not fit {self.node.name}"
+        assert task not in self.tasks, f"{task} is already on {self.node.name}"
+        assert not self.node.open or self.free.fits(shape, chosen), f"{task} does not fit {self.node.name}"
         self.free = self.free.minus(shape, chosen)
         self.tasks[task] = chosen
         self.version = version

@@ -150,12 +150,14 @@ Decision = Placed | Evicted | Moved
 class SchedulingPlan:
     """The scheduler's output: which tasks to start, evict or move, in order, and which jobs are still waiting.
 
-    `reserved` names the nodes that are held for the first job that did not fit, if any.
+    `reserved` names the nodes that are held for the first job that did not fit, if any. `deferred` are placements that must not
+    be carried out yet, because stopping tasks still hold their resources. Only a scheduler that was built from a view defers.
     """
 
     decisions: tuple[Decision, ...]
     pending: tuple[Pending, ...] = ()
     reserved: Reserved | None = None
+    deferred: tuple[Placed, ...] = ()
 
     @property
     def placed(self) -> tuple[Placed, ...]:

@@ -3,7 +3,8 @@
 The scoring function rates each node with a number, its potential, and lower is better. Every move from an uncordoned node lowers
 the sum over all nodes by at least `gain_min`, and no task moves to a cordoned node. So repeated calls terminate. A move
 interrupts its task, and counts against the job's `disruptions` limit together with the tasks that are already interrupted. The
-tasks of gang-scheduled jobs are not moved.
+tasks of gang-scheduled jobs are not moved. In a scheduler that was built from a view, a task starts on its new node before it
+stops on the old one, so no move uses the resources that another move frees.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from loggos.fleet.scheduler.candidates import CandidateHeap, NodeChoice
+from loggos.fleet.scheduler.candidates import CandidateHeap, NodeChoice, NodeFilter, both
 from loggos.fleet.scheduler.fleet import Fleet, JobState, placement_of
 from loggos.fleet.scheduler.gangs import GangTrial
 from loggos.fleet.scheduler.node_state import Devices, NodeState
@@ -19,6 +20,7 @@ from loggos.fleet.scheduler.plan import Moved
 from loggos.fleet.scheduler.scores.score import Potential
 from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.specs import Placement, TaskId
+from loggos.fleet.scheduler.stopping import StoppingTasks
 from loggos.fleet.scheduler.topology import Topology
 
 
@@ -36,8 +38,9 @@ class MoveCandidate(NamedTuple):
 
 
 def rebalance(
-    fleet: Fleet, topology: Topology, score: Potential, now_s: float, moves_max: int, gain_min: float
-) -> Iterator[Moved]:
+    fleet: Fleet, topology: Topology, score: Potential, now_s: float, moves_max: int, gain_min: float,
+    stopping: StoppingTasks | None = None,
+) -> Iterator[Moved]:  # fmt: skip
     """Move up to `moves_max` running tasks to other nodes, and yield each move.
 
     A task moves if its node is cordoned, or if that lowers the fleet's total cost under `score` by at least `gain_min`, which
@@ -54,8 +57,11 @@ def rebalance(
         if moved.get(state.job.name, 0) >= state.disruptions_allowed():
             continue
         candidates = heaps.setdefault(state.shape, CandidateHeap(fleet, state.shape, score))
-        move = _try_move(fleet, topology, score, candidates, state, candidate.task, now_s, gain_min)
+        is_free = stopping.free_now(state.shape) if stopping else None
+        move = _try_move(fleet, topology, score, candidates, state, candidate.task, now_s, gain_min, is_free)
         if move is not None:
+            if stopping is not None:
+                stopping.add(state, move.origin)
             moved[state.job.name] = moved.get(state.job.name, 0) + 1
             moves_max -= 1
             yield move
@@ -78,7 +84,7 @@ def _relief(score: Potential, node_state: NodeState, shape: TaskShape, devices: 
 
 def _try_move(
     fleet: Fleet, topology: Topology, score: Potential, candidates: CandidateHeap, state: JobState, task: TaskId, now_s: float,
-    gain_min: float,
+    gain_min: float, is_free: NodeFilter | None,
 ) -> Moved | None:  # fmt: skip
     """Move the task to the best other node, if its node is cordoned or that lowers the total cost by at least `gain_min`.
 
@@ -94,7 +100,7 @@ def _try_move(
     def elsewhere(node_state: NodeState, devices: Devices) -> bool:
         return node_state.number != origin.number and (topology_filter is None or topology_filter(node_state, devices))
 
-    found: tuple[NodeState, NodeChoice] | None = candidates.best(elsewhere)
+    found: tuple[NodeState, NodeChoice] | None = candidates.best(both(is_free, elsewhere))
     if found is None or (origin.node.open and relief - found[1].cost < gain_min):
         trial.undo()
         return None

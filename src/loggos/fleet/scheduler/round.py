@@ -8,17 +8,19 @@ It places one task, or one gang of tasks that must start together, at a time:
 3. Place it on the lowest-cost node that meets its requirements and is not reserved for another job.
 4. Otherwise preempt the fewest tasks of lower priority.
 5. Otherwise leave it pending for this round. Nodes are reserved for the first such job (backfill.py).
+
+A scheduler that was built from a view plans as if stopping tasks had ended, and defers what cannot start before (stopping.py).
 """
 
 from __future__ import annotations
 
 from bisect import insort
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from loggos.fleet.scheduler.backfill import BackfillReservation, TaskEnd, expected_ends, reserve
-from loggos.fleet.scheduler.candidates import CandidateHeap, NodeChoice, NodeFilter
+from loggos.fleet.scheduler.candidates import CandidateHeap, NodeChoice, NodeFilter, both
 from loggos.fleet.scheduler.explain import explain_pending, explain_quota
 from loggos.fleet.scheduler.fleet import Fleet, JobState, placement_of
 from loggos.fleet.scheduler.gangs import GangTrial
@@ -27,7 +29,9 @@ from loggos.fleet.scheduler.plan import Decision, Evicted, Pending, PendingReaso
 from loggos.fleet.scheduler.preemption import EvictableNodes, select_victims
 from loggos.fleet.scheduler.scores.score import Score
 from loggos.fleet.scheduler.shapes import TaskShape
+from loggos.fleet.scheduler.soft_spread import least_crowded
 from loggos.fleet.scheduler.specs import Placement, TaskId
+from loggos.fleet.scheduler.stopping import StoppingTasks
 from loggos.fleet.scheduler.topology import Topology
 
 if TYPE_CHECKING:
@@ -47,6 +51,8 @@ class SchedulerCache:
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
         self.reservation: BackfillReservation | None = None
+        self.stopping: StoppingTasks | None = None  # only in a scheduler that was built from a view
+        self.promised: Sequence[str] = ()  # likewise
         self.explained: dict[str, None] = {}  # the pending jobs whose reason was already in a plan
         self._candidates: dict[int, CandidateHeap] = {}  # by shape number
         self._evictable: dict[tuple[int, int], EvictableNodes] = {}  # by shape number and priority
@@ -82,12 +88,15 @@ class SchedulerCache:
 class JobOrder:
     """The order in which one scheduling pass tries the pending jobs: by priority, fair share of their queue, and submission.
 
-    The job `first`, for which nodes are reserved, precedes all other jobs of its priority.
+    The `promised` jobs, for which nodes are reserved, precede all other jobs of their priority.
     """
 
-    def __init__(self, fleet: Fleet, first: JobState | None) -> None:
+    def __init__(self, fleet: Fleet, promised: Sequence[str]) -> None:
         self.fleet = fleet
-        self.first = first
+        self._promised: dict[int, dict[str, JobState]] = {}  # by priority
+        for name in promised:
+            if (state := fleet.waiting.get(name)) is not None:
+                self._promised.setdefault(state.job.priority, {})[name] = state
         self._bands: dict[int, dict[str, deque[JobState]]] = {}
         self._priorities: list[int] = []  # the priorities in `_bands`, negated so that the highest is first
         self._known: dict[str, None] = {}
@@ -115,8 +124,8 @@ class JobOrder:
             if not band:
                 del self._priorities[0]
                 continue
-            if self.first is not None and self.first.job.priority == -self._priorities[0]:
-                return self.first
+            if promised := self._promised.get(-self._priorities[0]):
+                return next(iter(promised.values()))
             if len(band) == 1:
                 return next(iter(band.values()))[0]
             return band[self.fleet.queues.next({queue: queued[0].shape for queue, queued in band.items()})][0]
@@ -128,10 +137,13 @@ class JobOrder:
             self.block(state)
             del self._known[state.job.name]
 
+    def end_promise(self, state: JobState) -> None:
+        """Stop putting the job `state` before the others of its priority."""
+        self._promised.get(state.job.priority, {}).pop(state.job.name, None)
+
     def block(self, state: JobState) -> None:
         """Skip the job `state` for the rest of the scheduler's current pass over the pending jobs."""
-        if state is self.first:
-            self.first = None
+        self.end_promise(state)
         band = self._bands[state.job.priority]
         queued = band[state.job.queue]
         if queued[0] is state:
@@ -156,13 +168,14 @@ class SchedulingRound:
         self.now_s = now_s
         previous = cache.reservation
         self.reservation: BackfillReservation | None = None
-        holder = fleet.waiting.get(previous.job) if previous is not None else None
-        self.order = JobOrder(fleet, holder)
+        self.order = JobOrder(fleet, cache.promised if previous is None else (previous.job,))
         self.budget = policy.evictions_max
         self.decisions: list[Decision] = []
         self.pending: list[Pending] = []
+        self.deferred: list[Placed] = []
         self.reserved: Reserved | None = None
         self._ending: list[TaskEnd] | None = None
+        self._hopeless: set[tuple[int, int]] = set()  # shape numbers and batch sizes that fit after none of `_ending`
         self._reasons: dict[int, PendingReason] = {}
         self._explained: dict[str, None] = {}
 
@@ -175,7 +188,7 @@ class SchedulingRound:
                 self.order.block(state)
         self.cache.reservation = self.reservation
         self.cache.explained = self._explained
-        return SchedulingPlan(tuple(self.decisions), tuple(self.pending), self.reserved)
+        return SchedulingPlan(tuple(self.decisions), tuple(self.pending), self.reserved, tuple(self.deferred))
 
     def _schedule(self, state: JobState) -> bool:
         """Start the job's next task, or all that must start together. If it stays pending, record the reason and return False."""
@@ -193,6 +206,8 @@ class SchedulingRound:
                 self._leave_pending(state)
                 return False
         self._commit(state, trial)
+        if self.cache.stopping is not None:
+            self.order.end_promise(state)  # a view's promise covers one batch, so that no job escapes its fair share
         return True
 
     # --- placement --------------------------------------------------------------------------------------------------------------
@@ -204,13 +219,23 @@ class SchedulingRound:
         accept = self._accept(state)
         if accept is None and self.cache.is_unschedulable(self.fleet, state.shape):
             return False
-        found = self.cache.candidates(state.shape, self.score).ranked(1 + self.policy.runners_up, accept)
+        stopping = self.cache.stopping
+        found = self._ranked(state, both(accept, stopping.free_now(state.shape))) if stopping else []
+        found = found or self._ranked(state, accept)
         if not found:
             if accept is None:
                 self.cache.mark_unschedulable(self.fleet, state.shape)
             return False
         self._start(state, trial, found)
         return True
+
+    def _ranked(self, state: JobState, accept: NodeFilter | None) -> list[tuple[NodeState, NodeChoice]]:
+        """Return the best placement for the job's next task, followed by the runners-up."""
+        candidates = self.cache.candidates(state.shape, self.score)
+        count = 1 + self.policy.runners_up
+        if state.job.soft_spread is None:
+            return candidates.ranked(count, accept)
+        return least_crowded(self.fleet, state, candidates.accepted(accept), count)
 
     def _start(self, state: JobState, trial: GangTrial, found: list[tuple[NodeState, NodeChoice]]) -> None:
         node_state, choice = found[0]
@@ -228,6 +253,9 @@ class SchedulingRound:
         topology = self.topology.accept(state)
         reservation = self.reservation
         if reservation is None or reservation.job == state.job.name:
+            return topology
+        holder = self.fleet.jobs[reservation.job].job
+        if state.job.urgent and not holder.urgent and state.job.priority == holder.priority:
             return topology
         shape = state.shape
         end_s = self._end_s(state)
@@ -279,13 +307,18 @@ class SchedulingRound:
         end_s = self._end_s(state)
         for decision in trial.decisions:
             if isinstance(decision, Evicted):
-                self.order.add(self.fleet.jobs[decision.task.job])
+                if self.cache.stopping is None:
+                    self.order.add(self.fleet.jobs[decision.task.job])
                 self._ending = None
             elif isinstance(decision, Placed) and self.reservation is not None:
                 running = state.running.get(decision.task.number)
                 if running is not None:
                     self.reservation.record_start(running.node_state.number, state.shape, running.devices, end_s)
-        self.decisions.extend(trial.decisions)
+        if self.cache.stopping is None or self.cache.stopping.settle(state, trial.decisions):
+            self.decisions.extend(trial.decisions)
+        else:
+            self.decisions.extend(decision for decision in trial.decisions if not isinstance(decision, Placed))
+            self.deferred.extend(decision for decision in trial.decisions if isinstance(decision, Placed))
         if state.job.runtime_s is not None:
             self._ending = None
 
@@ -299,8 +332,13 @@ class SchedulingRound:
             return
         if self._ending is None:
             self._ending = expected_ends(self.fleet, self.now_s)
-        if self._ending:
-            self.reservation = reserve(self.fleet, state, self._ending, self.topology.accept(state))
+            self._hopeless.clear()
+        batch = (state.shape.number, state.batch_size())
+        if self._ending and batch not in self._hopeless:
+            accept = self.topology.accept(state)
+            self.reservation = reserve(self.fleet, state, self._ending, accept)
+            if self.reservation is None and accept is None:
+                self._hopeless.add(batch)
         if self.reservation is not None:
             names = [
                 node_state.node.name

@@ -3,6 +3,7 @@
 - It is deterministic: the same queues, policy, events and times give equal plans.
 - Each plan is applied to the scheduler's own state as it is made. The caller carries the plan out, and reports what really
   happened as events of the next step.
+- A caller whose plans may not take effect keeps the state itself, and builds a scheduler from it for each round: `Scheduler.of`.
 - Time is an argument, in seconds of any monotonic clock.
 """
 
@@ -24,6 +25,7 @@ from loggos.fleet.scheduler.round import SchedulerCache, SchedulingRound
 from loggos.fleet.scheduler.shapes import TaskShape
 from loggos.fleet.scheduler.specs import Job, Queue
 from loggos.fleet.scheduler.topology import Topology
+from loggos.fleet.scheduler.view import FleetView, load
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,24 @@ class Scheduler:
             self._learn(job)
         self.score = scores.make(self.policy.score, self._classes())
 
+    @classmethod
+    def of(cls, view: FleetView, policy: SchedulingPolicy | None = None) -> Scheduler:
+        """Return a scheduler in the state `view`, for one `step` or `rebalance`. Equal views give equal plans.
+
+        Unlike a scheduler that follows events, it does not assume that tasks stop at once. An evicted task keeps its resources
+        and is not placed again, and the placements that need those resources are listed in the plan as `deferred`.
+
+        Raises InputError if the view contradicts itself.
+        """
+        scheduler = cls(policy, view.queues)
+        scheduler._cache.stopping = load(scheduler.fleet, view)
+        scheduler._cache.promised = view.promised
+        if not scheduler.policy.workload:
+            for job in view.jobs:
+                scheduler._learn(job)
+            scheduler._relearn()
+        return scheduler
+
     def step(self, happened: Iterable[Event], now_s: float) -> SchedulingPlan:
         """Apply the events in `happened`, place the pending tasks that can start at `now_s`, and return the plan of decisions.
 
@@ -92,7 +112,8 @@ class Scheduler:
         """
         score = self.score if isinstance(self.score, scores.Potential) else scores.make("spread", ())
         assert isinstance(score, scores.Potential)
-        return SchedulingPlan(tuple(rebalance(self.fleet, self.topology, score, now_s, moves_max, gain_min)))
+        moves = rebalance(self.fleet, self.topology, score, now_s, moves_max, gain_min, self._cache.stopping)
+        return SchedulingPlan(tuple(moves))
 
     def why_pending(self, job: str) -> PendingReason | None:
         """Return why the job's next task cannot start, or None if none is pending. Raises InputError for an unknown job."""

@@ -42,12 +42,14 @@ class ResourceRequest:
     """The resources of one task.
 
     `amounts` maps resource names to non-negative amounts. The task also takes `gpu_milli` thousandths of each of `gpus` GPUs. A
-    fraction (below 1,000) is allowed only with one GPU.
+    fraction (below 1,000) is allowed only with one GPU. Each of `ports` can be held by one task per node, and counts towards no
+    queue's share.
     """
 
     amounts: Mapping[str, int] = field(default_factory=dict)
     gpus: int = 0
     gpu_milli: int = DEVICE_MILLI
+    ports: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
         check_amounts("a request", self.amounts)
@@ -186,6 +188,17 @@ class Spread:
 
 
 @dataclass(frozen=True, slots=True)
+class SoftSpread:
+    """Prefers the values of the node label `key`, and then the nodes, that have the fewest of a job's tasks. It excludes no node.
+
+    Among those it prefers the fewest tasks of all jobs with the same `family`, such as the revisions of one service.
+    """
+
+    family: str
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Job:
     """A job of `count` identical tasks.
 
@@ -195,6 +208,8 @@ class Job:
     - `runtime_s`: an upper bound on a task's run time, which backfilling needs.
     - `disruptions`: how many of its tasks the scheduler may have interrupted at once, or None for any number. A gang is
       interrupted whole, so 0 forbids that and any other value allows it.
+    - `soft_spread`: spreads its tasks where possible, which takes precedence over the score.
+    - `urgent`: its tasks may use capacity that is reserved for a job of the same priority, unless that job is urgent too.
     """
 
     name: str
@@ -210,6 +225,8 @@ class Job:
     runtime_s: float | None = None
     preemptible: bool = True
     disruptions: int | None = None
+    soft_spread: SoftSpread | None = None
+    urgent: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.count <= FLEET_TASKS_PER_JOB_MAX:
