@@ -1,0 +1,69 @@
+"""One scheduling round over the fleet's tables, whose result is commands for the log.
+
+The scheduler is rebuilt for each round, because its commands may be rejected or lost. If they are all applied, a later round
+over the resulting tables returns none, so a fleet in which nothing changes writes nothing to the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from loggos.fleet.commands import Assignment, Evict, Explain, Place
+from loggos.fleet.placement.reasons import Reasons
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.placement.view import POLICY, ClusterView
+from loggos.fleet.scheduler.fleet import Fleet
+from loggos.fleet.scheduler.plan import SchedulingPlan
+from loggos.fleet.scheduler.scheduler import Scheduler
+from loggos.fleet.scheduler.specs import TaskId
+from loggos.fleet.table_rows import Task
+
+ASSIGNMENTS_MAX: Final = 64  # per command, except for a gang: bounds the time to apply it
+DETAILED_JOBS_MAX: Final = 16  # pending jobs whose reason lists what is free: bounds the entries that one change causes
+DETAILED_TASKS_MAX: Final = 3  # the tasks of each such job that get that reason
+
+
+def decide(tables: Tables, now_ms: int, node: int, epoch: int) -> list[Place | Evict | Explain]:
+    """Return the commands that the agent of `node` and `epoch` should propose at the cluster time `now_ms`, urgent ones first."""
+    cluster = ClusterView(tables)
+    scheduler = Scheduler.of(cluster.view, POLICY)
+    plan = scheduler.step((), now_ms / 1000)
+    reasons = Reasons(cluster, scheduler.fleet, plan)
+    commands: list[Place | Evict | Explain] = [Place(node, epoch, batch) for batch in _batches(cluster, plan, reasons)]
+    for evicted in plan.evicted:
+        task = cluster.row(evicted.task)
+        commands.append(Evict(node, epoch, task.id, task.term, reasons.evicted(evicted)))
+    for task, reason, is_promised in _explanations(cluster, scheduler.fleet, plan, reasons):
+        if (task.reason, task.is_promised) != (reason, is_promised):
+            commands.append(Explain(node, epoch, task.id, task.term, reason, is_promised))
+    return commands
+
+
+def _batches(cluster: ClusterView, plan: SchedulingPlan, reasons: Reasons) -> Iterator[tuple[Assignment, ...]]:
+    """Yield the assignments of each job apart from the others', so that one that is out of date delays no other job."""
+    by_job: dict[str, list[Assignment]] = {}
+    for placed in plan.placed:
+        task = cluster.row(placed.task)
+        node = cluster.nodes[placed.placement.node]
+        assignment = Assignment(task.id, task.term, node.node, node.epoch, reasons.placed(placed), placed.placement.devices)
+        by_job.setdefault(placed.task.job, []).append(assignment)
+    for job, assignments in by_job.items():
+        size = len(assignments) if cluster.groups[job].spec.is_gang else ASSIGNMENTS_MAX
+        for start in range(0, len(assignments), size):
+            yield tuple(assignments[start : start + size])
+
+
+def _explanations(cluster: ClusterView, fleet: Fleet, plan: SchedulingPlan, reasons: Reasons) -> Iterator[tuple[Task, str, bool]]:
+    """Yield each task that stays pending, with its reason and whether resources are kept for it."""
+    holder = plan.reserved.job if plan.reserved is not None else None
+    for placed in plan.deferred:
+        task = cluster.row(placed.task)
+        if task.is_promised:
+            holder = None  # it keeps the promise until it has started, or another queue could take what was kept for it
+        yield task, reasons.deferred(placed), task.is_promised
+    for position, job in enumerate(job for job in cluster.groups if job in fleet.waiting):
+        brief = reasons.pending(job, is_brief=True)
+        detailed = reasons.pending(job, is_brief=False) if position < DETAILED_JOBS_MAX else brief
+        for rank, number in enumerate(sorted(fleet.jobs[job].pending)):
+            yield cluster.row(TaskId(job, number)), detailed if rank < DETAILED_TASKS_MAX else brief, job == holder and not rank

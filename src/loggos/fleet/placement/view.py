@@ -1,0 +1,160 @@
+"""Turns the fleet's tables into the scheduler's view.
+
+One job of the scheduler stands for the replicas of one revision, or for the tasks of one run. A pending task that must run on a
+certain node is a job of its own. Jobs are ordered by their oldest task.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter, ge
+from typing import Final, NamedTuple
+
+from loggos.fleet.placement.tables import Tables
+from loggos.fleet.scheduler.scheduler import SchedulingPolicy
+from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, SoftSpread, TaskId
+from loggos.fleet.scheduler.view import FleetView, HeldTask
+from loggos.fleet.table_rows import FleetNode, Task, TaskState
+from loggos.fleet.workloads import DEFAULT_QUEUE, Kind, QueueSpec, WorkloadSpec
+
+# CPU is a weight, so tasks run fastest on the least loaded node. The reasons are worded in reasons.py.
+POLICY: Final = SchedulingPolicy(score="spread", explain=False, runners_up=1)
+NODE_LABEL: Final = "#node"  # holds a node's id, for `Task.wanted_node`
+CPU: Final = "cpu_milli"
+MEMORY: Final = "memory_mib"
+# The run time of a batch task without a limit. It does end, so nodes can be reserved for a large job that waits for it. But it
+# ends after every task that started before it, so it never slips in ahead of that job.
+UNLIMITED_RUN_S: Final = 1e9
+
+
+class TaskGroup(NamedTuple):
+    """The rows behind one job of the scheduler. A task's number in the job is its position in `tasks`."""
+
+    spec: WorkloadSpec
+    tasks: list[Task]
+
+
+class ClusterView:
+    """The scheduler's `view` of the tables, with the means to find the rows that its decisions are about."""
+
+    def __init__(self, tables: Tables) -> None:
+        self.nodes = {node_name(node.node): node for node in sorted(tables.nodes, key=attrgetter("node"))}
+        self.groups: dict[str, TaskGroup] = {}
+        specs = {(revision.workload, revision.number): revision.spec for revision in tables.revisions}
+        names = {node.node: name for name, node in self.nodes.items()}
+        held = []
+        for task in sorted(tables.tasks, key=attrgetter("id")):
+            is_pending = task.state is TaskState.PENDING
+            if not is_pending and task.node not in names:
+                continue  # its node was removed, and the controller is about to end it
+            name = f"{task.workload}/{task.revision}/{task.run}/{task.wanted_node if is_pending else 0}"
+            group = self.groups.get(name)
+            if group is None:
+                group = self.groups[name] = TaskGroup(specs[task.workload, task.revision], [])
+            if not is_pending:
+                placement = Placement(names[task.node], task.devices)
+                is_stopping = task.state >= TaskState.DRAINING
+                held.append(HeldTask(TaskId(name, len(group.tasks)), placement, task.since_ms / 1000, task.is_ready, is_stopping))
+            group.tasks.append(task)
+        queues = _queues(tables.queues)
+        jobs = [_job(name, group, _leaf(queues, group.spec.queue or DEFAULT_QUEUE)) for name, group in self.groups.items()]
+        nodes = [_node(name, node) for name, node in self.nodes.items()]
+        self.view = FleetView(nodes, jobs, held, list(queues.values()), _promised(self.groups))
+
+    def row(self, task: TaskId) -> Task:
+        """Return the row of one of the scheduler's tasks."""
+        return self.groups[task.job].tasks[task.number]
+
+
+def node_name(node: int) -> str:
+    """Return the scheduler's name for a node. Names sort like ids, so ties go to the lowest id."""
+    return f"{node:010}"
+
+
+def _promised(groups: dict[str, TaskGroup]) -> list[str]:
+    """Return the jobs that go first, oldest first: the one for which resources are being kept, and those that could starve.
+
+    A job could starve if it was passed over and its queue runs nothing as large, for the smaller tasks of a queue with a greater
+    share would take everything that becomes free. So each queue gets one task or gang of any size, whatever its share.
+    """
+    running: dict[str, set[tuple[int, ...]]] = {}
+    waiting = []
+    for name, group in groups.items():
+        pending = [task for task in group.tasks if task.state is TaskState.PENDING]
+        if len(pending) < len(group.tasks) and group.spec.kind is Kind.TASK:
+            running.setdefault(group.spec.queue, set()).add(_size(group))
+        if pending and pending[0].reason:
+            waiting.append((pending[0].id, name, any(task.is_promised for task in pending)))
+    promised = []
+    seen = set()
+    for _, name, is_promised in sorted(waiting):
+        queue = groups[name].spec.queue
+        size = _size(groups[name])
+        could_starve = (queue, size) not in seen and not any(all(map(ge, other, size)) for other in running.get(queue, ()))
+        seen.add((queue, size))
+        if is_promised or could_starve:
+            promised.append(name)
+    return promised
+
+
+def _size(group: TaskGroup) -> tuple[int, ...]:
+    resources = group.spec.resources
+    return resources.cpu_milli, resources.memory_mib, resources.gpus, len(group.tasks) if group.spec.is_gang else 1
+
+
+def _node(name: str, node: FleetNode) -> Node:
+    offer = node.offer
+    labels = {**dict(offer.labels), NODE_LABEL: str(node.node)}
+    is_open = node.is_live and not node.is_draining
+    return Node(name, {CPU: offer.cpu_milli, MEMORY: offer.memory_mib}, offer.gpus, labels, offer.taints, is_open)
+
+
+def _job(name: str, group: TaskGroup, queue: str) -> Job:
+    spec, tasks = group
+    is_service = spec.kind is Kind.SERVICE
+    constraints = [Constraint(one.label, Match(one.test), one.values) for one in spec.constraints]
+    if tasks[0].state is TaskState.PENDING and tasks[0].wanted_node:
+        constraints.append(Constraint(NODE_LABEL, Match.IS, (str(tasks[0].wanted_node),)))
+    amounts = {CPU: spec.resources.cpu_milli, MEMORY: spec.resources.memory_mib}
+    return Job(
+        name,
+        ResourceRequest(amounts, spec.resources.gpus, ports=(spec.port,) if spec.port else ()),
+        count=len(tasks),
+        queue=queue,
+        priority=spec.priority,
+        gang=len(tasks) if spec.is_gang else 0,
+        constraints=tuple(constraints),
+        tolerates=spec.tolerates,
+        runtime_s=None if is_service else spec.timing.run_ms / 1000 or UNLIMITED_RUN_S,
+        preemptible=not spec.is_on_every_node,  # it could run nowhere else
+        soft_spread=SoftSpread(spec.name, spec.spread) if is_service or spec.spread else None,
+        urgent=is_service,  # a lost replica is not kept waiting for a batch task
+    )
+
+
+def _queues(specs: tuple[QueueSpec, ...]) -> dict[str, Queue]:
+    """Return the queues by name, with parents before their children."""
+    waiting = {spec.name: spec for spec in sorted(specs, key=attrgetter("name"))}
+    queues: dict[str, Queue] = {}
+
+    def add(spec: QueueSpec) -> None:
+        if spec.parent in waiting:
+            add(waiting.pop(spec.parent))
+        elif spec.parent == DEFAULT_QUEUE:
+            queues.setdefault(DEFAULT_QUEUE, Queue(DEFAULT_QUEUE))
+        parent = spec.parent if spec.parent in queues else None
+        queues[spec.name] = Queue(spec.name, spec.weight, dict(spec.guaranteed), dict(spec.limit), parent)
+
+    while waiting:
+        add(waiting.pop(next(iter(waiting))))
+    return queues
+
+
+def _leaf(queues: dict[str, Queue], name: str) -> str:
+    """Return the queue to which the tasks of the queue `name` are charged, and add it if necessary.
+
+    The scheduler accepts jobs only in leaves, but a queue may get children while it has tasks.
+    """
+    queues.setdefault(name, Queue(name))
+    if all(queue.parent != name for queue in queues.values()):
+        return name
+    return queues.setdefault(f"{name}/", Queue(f"{name}/", parent=name)).name
