@@ -84,14 +84,16 @@ def _promised(groups: dict[str, TaskGroup]) -> list[str]:
             running.setdefault(group.spec.queue, set()).add(_size(group))
         if pending and pending[0].reason:
             waiting.append((pending[0].id, name, any(task.is_promised for task in pending)))
-    promised = []
+    promised: list[str] = []
     seen = set()
     for _, name, is_promised in sorted(waiting):
         queue = groups[name].spec.queue
         size = _size(groups[name])
         could_starve = (queue, size) not in seen and not any(all(map(ge, other, size)) for other in running.get(queue, ()))
         seen.add((queue, size))
-        if is_promised or could_starve:
+        if is_promised and could_starve:
+            promised.insert(0, name)  # or an older job that has drained to make way for it would take its place
+        elif is_promised or could_starve:
             promised.append(name)
     return promised
 
