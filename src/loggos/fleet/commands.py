@@ -39,7 +39,7 @@ class Scale(Command, frozen=True, tag=2):
 
 
 class Revert(Command, frozen=True, tag=3):
-    """Rolls a workload back to `revision`, or to the one before its current one if that is 0."""
+    """Rolls a workload back to `revision`, or if that is 0, to the last earlier one that has not failed."""
 
     name: str
     revision: int = 0

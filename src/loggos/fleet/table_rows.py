@@ -32,6 +32,14 @@ class FleetNode(Record, frozen=True):
     is_draining: bool = False
 
 
+class NodeMark(Record, frozen=True):
+    """What the cluster has said about a node, which may be before its agent's first offer."""
+
+    node: int
+    fenced_epoch: int = 0  # of the last of its agents that was fenced
+    is_draining: bool = False
+
+
 class RolloutState(IntEnum):
     """How far a service has moved to its current revision."""
 
@@ -54,6 +62,12 @@ class Workload(Record, frozen=True):
     failure: str = ""  # why the revision `failed` did not get ready
     is_stopped: bool = False
     due_wall_ms: int = 0  # the due time of a schedule's last run
+    scheduled_wall_ms: int = 0  # when its schedule took effect; no run is due before that
+    rollout_index: int = 0  # the index at which the last rollout began
+    is_removed: bool = False  # its rows are dropped once its tasks have ended
+    setbacks: int = 0  # the replicas that ended by themselves since one last got ready
+    retry_ms: int = 0  # no replica is created before this time
+    idle_ms: int = 0  # since when a temporary workload has had nothing to run, or 0
 
 
 class Revision(Record, frozen=True):
@@ -64,6 +78,7 @@ class Revision(Record, frozen=True):
     spec: WorkloadSpec
     user: str = ""
     wall_ms: int = 0
+    has_failed: bool = False  # its last rollout did not get ready
 
 
 class RunState(IntEnum):
@@ -178,3 +193,10 @@ class Change(Record, frozen=True):
     what: str
     user: str = ""
     inputs: Pairs = ()
+
+
+class LastId(Record, frozen=True):
+    """The last id that was given to a "task", "run" or "change". No id is used twice."""
+
+    kind: str
+    value: int

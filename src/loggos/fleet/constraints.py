@@ -1,0 +1,52 @@
+"""Label constraints as the scheduler understands them, for the control process, which does not import the scheduler."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from loggos.fleet.table_rows import FleetNode
+from loggos.fleet.workloads import LabelConstraint, WorkloadSpec
+
+NODE_LABEL: Final = "node"  # every node has this label, whose value is its id
+_TESTS: Final = ("=", "!=", "in", "exists", ">=", "<=")
+
+
+def constraint_problem(constraint: LabelConstraint) -> str:
+    """Return what is wrong with a constraint, or ""."""
+    test = constraint.test
+    if test not in _TESTS:
+        return f"a constraint has the test {test[:80]!r}: use one of {', '.join(_TESTS)}"
+    wanted = {"exists": 0, "in": max(1, len(constraint.values))}.get(test, 1)
+    if len(constraint.values) != wanted:
+        return f"a constraint with {test} takes {wanted} values, not {len(constraint.values)}"
+    if test in (">=", "<=") and math.isnan(_number(constraint.values[0])):
+        return f"a constraint with {test} takes a number, not {constraint.values[0][:80]!r}"
+    return ""
+
+
+def admits(node: FleetNode, spec: WorkloadSpec) -> bool:
+    """Return whether a node's labels and taints allow a workload's tasks."""
+    labels = {**dict(node.offer.labels), NODE_LABEL: str(node.node)}
+    is_tolerated = all(taint in spec.tolerates for taint in node.offer.taints)
+    return is_tolerated and all(_holds(constraint, labels.get(constraint.label)) for constraint in spec.constraints)
+
+
+def _holds(constraint: LabelConstraint, value: str | None) -> bool:
+    if constraint.test == "!=":
+        return value not in constraint.values
+    if value is None:
+        return False
+    if constraint.test == ">=":
+        return _number(value) >= _number(constraint.values[0])
+    if constraint.test == "<=":
+        return _number(value) <= _number(constraint.values[0])
+    return constraint.test == "exists" or value in constraint.values
+
+
+def _number(text: str) -> float:
+    """Parse a number. Anything else is NaN, with which every comparison is false."""
+    try:
+        return float(text)
+    except ValueError:
+        return math.nan

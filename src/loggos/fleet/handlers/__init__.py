@@ -1,0 +1,1 @@
+"""The handlers of the fleet's commands, by subject. `FleetStateMachine` inherits them all."""

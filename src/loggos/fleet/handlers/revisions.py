@@ -1,0 +1,76 @@
+"""The steps that several handlers share: adding revisions, beginning rollouts, and beginning and ending runs."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.fleet.bounds import REVISIONS_KEPT, clipped
+from loggos.fleet.table_rows import Revision, RolloutState, Run, RunState, Workload
+from loggos.fleet.tables import FleetTables
+from loggos.fleet.workloads import Kind, WorkloadSpec
+
+
+def allowed_replicas(spec: WorkloadSpec, replicas: int) -> int:
+    """Return the number of replicas nearest to `replicas` that a specification allows."""
+    if spec.kind is Kind.TASK or spec.is_on_every_node:
+        return 0
+    if spec.autoscale is not None:
+        return min(max(replicas, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
+    return min(replicas, 1) if spec.is_exclusive else replicas
+
+
+def declared_replicas(spec: WorkloadSpec) -> int:
+    """Return the number of replicas with which a specification starts."""
+    return allowed_replicas(spec, 1 if spec.is_exclusive else spec.count)
+
+
+class RevisionSteps(FleetTables):
+    """None of these steps rejects anything, so a handler calls them after its checks."""
+
+    def _add_revision(self, spec: WorkloadSpec, user: str, stamps: Stamps) -> int:
+        earlier = self.revisions_by_workload.of(spec.name)
+        number = earlier[-1][1] + 1 if earlier else 1
+        self.revisions.put(Revision(spec.name, number, spec, clipped(user), stamps.wall_ms))
+        return number
+
+    def _trim_revisions(self, name: str) -> None:
+        """Drop a workload's older revisions, except those to which a row refers."""
+        workload = self.workloads[name]
+        in_use = {workload.revision, workload.stable, *(run.revision for run in self.runs_of(name))}
+        for key in self.revisions_by_workload.of(name)[:-REVISIONS_KEPT]:
+            if key[1] not in in_use and not self.tasks_by_revision.count(key):
+                self.revisions.drop(key)
+
+    def _moved_to(self, workload: Workload, number: int, index: Index, stamps: Stamps) -> Workload:
+        """Return the row of a workload at the start of a rollout of a revision. A count that was scaled stays if it can."""
+        before = self.spec_of(workload)
+        spec = self.revisions[workload.name, number].spec
+        keeps_count = spec.autoscale is not None or declared_replicas(spec) == declared_replicas(before)
+        is_service = spec.kind is Kind.SERVICE
+        has_same_schedule = (spec.cron, spec.zone) == (before.cron, before.zone)
+        return replace(
+            workload,
+            revision=number,
+            term=int(index),
+            replicas=allowed_replicas(spec, workload.replicas) if keeps_count else declared_replicas(spec),
+            rollout=RolloutState.ROLLING if is_service else RolloutState.DONE,
+            rollout_index=int(index),
+            stable=workload.stable if is_service else number,
+            failed=0,
+            failure="",
+            setbacks=0,
+            retry_ms=0,
+            scheduled_wall_ms=workload.scheduled_wall_ms if has_same_schedule else stamps.wall_ms,
+        )
+
+    def _add_run(self, workload: Workload, stamps: Stamps, due_wall_ms: int = 0, is_skipped: bool = False) -> int:
+        run = Run(self._next_id("run"), workload.name, workload.revision, due_wall_ms=due_wall_ms, began_wall_ms=stamps.wall_ms)
+        self.runs.put(replace(run, state=RunState.SKIPPED, ended_wall_ms=stamps.wall_ms) if is_skipped else run)
+        return run.id
+
+    def _close_run(self, run: Run, state: RunState, index: Index, stamps: Stamps) -> None:
+        self.runs.put(replace(run, state=state, ended_wall_ms=stamps.wall_ms))
+        workload = self.workloads[run.workload]
+        if self.spec_of(workload).is_temporary and not self.active_runs_of(workload.name):
+            self.workloads.put(replace(workload, term=int(index), idle_ms=max(stamps.cluster_ms, 1)))

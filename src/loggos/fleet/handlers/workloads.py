@@ -1,0 +1,257 @@
+"""The handlers that change what should run: apply, scale, revert, stop, runs and rollouts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.bounds import ACTIVE_RUNS_MAX, APPLY_SPECS_MAX, COUNT_MAX, LIST_ITEMS_MAX, QUEUES_MAX, WORKLOADS_MAX, clipped
+from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
+from loggos.fleet.controller.commands import EndRun, FailRollout, FinishRollout, Halt
+from loggos.fleet.handlers.revisions import RevisionSteps, allowed_replicas, declared_replicas
+from loggos.fleet.table_rows import RolloutState, RunState, Workload
+from loggos.fleet.validation import queue_problem, spec_problem
+from loggos.fleet.workloads import DEFAULT_QUEUE, Kind, QueueSpec, SecretRef, WorkloadSpec
+
+
+class WorkloadHandlers(RevisionSteps):
+    """These handlers change no task. The controller does that, in steps of bounded size."""
+
+    # --- apply ---------------------------------------------------------------------------------------------------------------
+
+    def _apply(self, command: Apply, index: Index, stamps: Stamps) -> int:
+        if len(command.specs) > APPLY_SPECS_MAX or len(command.queues) > QUEUES_MAX:
+            raise CommandRejectedError(f"at most {APPLY_SPECS_MAX} workloads and {QUEUES_MAX} queues can be applied at once")
+        queues = self._checked_queues(command.queues)
+        given = {spec.name: spec for spec in command.specs}
+        if len(given) < len(command.specs):
+            raise CommandRejectedError("two services or tasks have the same name")
+        if len(self.workloads) + sum(name not in self.workloads for name in given) > WORKLOADS_MAX:
+            raise CommandRejectedError(f"the fleet can hold {WORKLOADS_MAX} services and tasks: remove some that have stopped")
+        for spec in command.specs:
+            self._check_spec(spec, queues, given)
+        specs = [self._pinned(spec) for spec in command.specs]
+        self._check_routes(specs)
+
+        for queue in command.queues:
+            self.queues.put(queue)
+        for spec in specs:
+            self._apply_spec(spec, command.user, index, stamps)
+        return int(index)
+
+    def _checked_queues(self, given: Sequence[QueueSpec]) -> dict[str, QueueSpec]:
+        queues = {queue.name: queue for queue in (*self.queues, *given)}
+        if len(queues) > QUEUES_MAX:
+            raise CommandRejectedError(f"the fleet can hold {QUEUES_MAX} queues")
+        if len({queue.name for queue in given}) < len(given):
+            raise CommandRejectedError("two queues have the same name")
+        for queue in given:
+            if problem := queue_problem(queue, queues):
+                raise CommandRejectedError(problem)
+        return queues
+
+    def _check_spec(self, spec: WorkloadSpec, queues: dict[str, QueueSpec], given: dict[str, WorkloadSpec]) -> None:
+        if problem := spec_problem(spec):
+            raise CommandRejectedError(problem)
+        name = spec.name
+        if spec.queue not in ("", DEFAULT_QUEUE) and spec.queue not in queues:
+            raise CommandRejectedError(f"{name}: there is no queue {clipped(spec.queue)!r}: define it in a fleet file")
+        if spec.parent and not self.active_runs_of(spec.parent):
+            parent = given.get(spec.parent)
+            if parent is None or parent.kind is not Kind.TASK or parent.cron:
+                raise CommandRejectedError(f"{name}: its parent {clipped(spec.parent)!r} is not a task that is running")
+        workload = self.workloads.get(name)
+        if workload is not None and (kind := self.spec_of(workload).kind) is not spec.kind:
+            raise CommandRejectedError(f"{name} exists as a {kind.name.lower()}: remove it first, or choose another name")
+        if len(self.active_runs_of(name)) >= ACTIVE_RUNS_MAX and not spec.cron:
+            raise CommandRejectedError(f"{name} has {ACTIVE_RUNS_MAX} active runs: wait for them, or stop it")
+
+    def _pinned(self, spec: WorkloadSpec) -> WorkloadSpec:
+        """Return the specification with a version for each secret, so that all tasks of a revision get the same values."""
+        secrets = tuple(SecretRef(each.name, each.version or self.secret_version(each.name)) for each in spec.secrets)
+        for secret in secrets:
+            if (secret.name, secret.version) not in self.secrets:
+                version = f"version {secret.version} of the " if secret.version else ""
+                missing = f"there is no {version}secret {clipped(secret.name)!r}"
+                raise CommandRejectedError(f"{spec.name}: {missing}: set it with `loggos secret set`")
+        return replace(spec, secrets=secrets)
+
+    def _check_routes(self, specs: Sequence[WorkloadSpec]) -> None:
+        """Reject a route of another service. A rollout may be reverted, so the routes of a stable revision count too."""
+        if not any(spec.routes for spec in specs):
+            return
+        changing = {spec.name for spec in specs}
+        owners: dict[str, str] = {}
+        for workload in self.workloads:
+            numbers = (workload.stable,) if workload.name in changing else (workload.stable, workload.revision)
+            for number in numbers if not workload.is_stopped else ():
+                routes = self.revisions[workload.name, number].spec.routes if number else ()
+                owners.update((route.lower(), workload.name) for route in routes)
+        for spec in specs:
+            for route in spec.routes:
+                if (owner := owners.setdefault(route.lower(), spec.name)) != spec.name:
+                    advice = f"first stop {owner}, or roll it out without the route"
+                    raise CommandRejectedError(f"{spec.name}: the route {route} belongs to the service {owner}: {advice}")
+
+    def _apply_spec(self, spec: WorkloadSpec, user: str, index: Index, stamps: Stamps) -> None:
+        old = self.workloads.get(spec.name)
+        # A revision that failed is tried afresh, since its tasks carry the restarts and deadlines of the failure.
+        is_new = old is None or self.spec_of(old) != spec or old.failed == old.revision
+        if old is None or is_new:
+            number = self._add_revision(spec, user, stamps)
+        else:
+            number = old.revision
+        workload = old or Workload(spec.name, number, 0, declared_replicas(spec), is_stopped=True)
+        was_stopped = workload.is_stopped
+        if is_new or was_stopped or workload.failed:
+            workload = self._moved_to(workload, number, index, stamps)
+        if was_stopped:
+            workload = self._resumed(workload, stamps)
+        if spec.autoscale is None:
+            workload = replace(workload, replicas=declared_replicas(spec))
+        if workload == old:
+            return
+
+        has_succeeded = any(run.revision == number and run.state is RunState.SUCCEEDED for run in self.runs_of(spec.name))
+        if spec.kind is Kind.TASK and not spec.cron and not has_succeeded:
+            self._add_run(workload, stamps)
+        stays_idle = spec.is_temporary and has_succeeded
+        self.workloads.put(replace(workload, term=int(index), idle_ms=workload.idle_ms if stays_idle else 0))
+        self._trim_revisions(spec.name)
+        self._record(spec.name, stamps, f"applied revision {number}", user)
+
+    def _resumed(self, workload: Workload, stamps: Stamps) -> Workload:
+        """Return the row of a stopped workload that runs again. Another service may have taken its stable revision's routes."""
+        spec = self.spec_of(workload)
+        stable = self.revisions.get((workload.name, workload.stable))
+        can_revert = stable is not None and set(stable.spec.routes) <= set(spec.routes)
+        return replace(
+            workload,
+            is_stopped=False,
+            is_removed=False,
+            stable=workload.stable if can_revert else 0,
+            scheduled_wall_ms=stamps.wall_ms if spec.cron else 0,
+        )
+
+    # --- scale, revert and stop ----------------------------------------------------------------------------------------------
+
+    def _scale(self, command: Scale, index: Index, stamps: Stamps) -> int:
+        workload = self._require_running(command.name, command.term)
+        spec = self.spec_of(workload)
+        if spec.kind is Kind.TASK or spec.is_on_every_node:
+            what = "is a task" if spec.kind is Kind.TASK else "runs on every node"
+            raise CommandRejectedError(f"{spec.name} {what}, so it cannot be scaled")
+        least, most = allowed_replicas(spec, 0), allowed_replicas(spec, COUNT_MAX)
+        if not least <= command.replicas <= most:
+            raise CommandRejectedError(f"{spec.name} can have from {least} to {most} replicas, not {command.replicas}")
+        if command.replicas != workload.replicas:
+            self.workloads.put(replace(workload, term=int(index), replicas=command.replicas))
+            self._record(
+                spec.name, stamps, f"scaled from {workload.replicas} to {command.replicas}", command.user, command.inputs
+            )
+        return command.replicas
+
+    def _revert(self, command: Revert, index: Index, stamps: Stamps) -> int:
+        workload = self._require_running(command.name)
+        numbers = [number for _, number in self.revisions_by_workload.of(workload.name)]
+        sound = [each.number for each in self.revisions_of(workload.name) if not each.has_failed]
+        number = command.revision or max((each for each in sound if each < workload.revision), default=0)
+        if number not in numbers:
+            wanted = f"revision {number}" if number else f"working revision before {workload.revision}"
+            raise CommandRejectedError(f"{workload.name} has no {wanted}: it has {', '.join(map(str, numbers))}")
+        self._check_routes([self._pinned(self.revisions[workload.name, number].spec)])
+        self.workloads.put(self._moved_to(workload, number, index, stamps))
+        self._record(workload.name, stamps, f"reverted from revision {workload.revision} to {number}", command.user)
+        return number
+
+    def _stop(self, command: Stop, index: Index, stamps: Stamps) -> int:
+        workload = self._require_workload(command.name)
+        if not workload.is_stopped or command.is_removed > workload.is_removed:
+            self._stop_workload(workload, command.is_removed, index, stamps)
+            self._record(workload.name, stamps, "removed" if command.is_removed else "stopped", command.user)
+        return 0
+
+    def _halt(self, command: Halt, index: Index, stamps: Stamps) -> int:
+        self._stop_workload(self._require_workload(command.name, command.term), command.is_removed, index, stamps)
+        self._record(command.name, stamps, f"stopped: {command.reason}")
+        return 0
+
+    def _stop_workload(self, workload: Workload, is_removed: bool, index: Index, stamps: Stamps) -> None:
+        idle_ms = workload.idle_ms or (max(stamps.cluster_ms, 1) if self.spec_of(workload).is_temporary else 0)
+        self.workloads.put(replace(workload, term=int(index), is_stopped=True, is_removed=is_removed, idle_ms=idle_ms))
+        for run in self.active_runs_of(workload.name):
+            self._close_run(run, RunState.STOPPED, index, stamps)
+
+    def _require_running(self, name: str, term: int = 0) -> Workload:
+        workload = self._require_workload(name, term or None)
+        if workload.is_stopped:
+            raise CommandRejectedError(f"{name} is stopped: apply it again first")
+        return workload
+
+    # --- runs ----------------------------------------------------------------------------------------------------------------
+
+    def _start_run(self, command: StartRun, index: Index, stamps: Stamps) -> int:
+        workload = self._require_running(command.name, command.term)
+        spec = self.spec_of(workload)
+        due_wall_ms = command.due_wall_ms
+        if spec.kind is not Kind.TASK or (due_wall_ms and not spec.cron):
+            raise CommandRejectedError(f"{spec.name} is not a task{' with a schedule' if due_wall_ms else ''}")
+        if due_wall_ms and (earlier := self.run_due_at(spec.name, due_wall_ms)):
+            return earlier
+        active = self.active_runs_of(spec.name)
+        is_blocked = len(active) >= (1 if spec.is_exclusive else ACTIVE_RUNS_MAX)
+        if is_blocked and not due_wall_ms:
+            raise CommandRejectedError(f"run {active[0].id} of {spec.name} is still active: wait for it, or stop it")
+
+        run = self._add_run(workload, stamps, due_wall_ms, is_blocked)
+        self.workloads.put(replace(workload, term=int(index), due_wall_ms=due_wall_ms or workload.due_wall_ms, idle_ms=0))
+        if command.missed_count:
+            missed = tuple(("due_wall_ms", str(each)) for each in command.missed[-LIST_ITEMS_MAX:])
+            self._record(spec.name, stamps, f"missed {command.missed_count} of its runs before run {run}", inputs=missed)
+        if is_blocked:
+            self._record(spec.name, stamps, f"skipped run {run}, because run {active[0].id} was still active")
+        elif not due_wall_ms:
+            self._record(spec.name, stamps, f"started run {run} by hand", command.user)
+        return run
+
+    def run_due_at(self, name: str, due_wall_ms: int) -> int:
+        """Return the id of the run that a schedule has started for this due time, or 0 (F9)."""
+        return next((run.id for run in self.runs_of(name) if run.due_wall_ms == due_wall_ms), 0)
+
+    def _end_run(self, command: EndRun, index: Index, stamps: Stamps) -> int:
+        run = self.runs.get(command.run)
+        if run is None or run.state is not RunState.ACTIVE:
+            raise CommandRejectedError(f"run {command.run} is not active")
+        self._close_run(run, RunState.FAILED if command.failure else RunState.SUCCEEDED, index, stamps)
+        if command.failure:
+            self._record(run.workload, stamps, f"run {run.id} failed: {command.failure}")
+        return 0
+
+    # --- rollouts ------------------------------------------------------------------------------------------------------------
+
+    def _finish_rollout(self, command: FinishRollout, index: Index, stamps: Stamps) -> int:
+        workload = replace(self._require_workload(command.name, command.term), term=int(index))
+        if workload.rollout is RolloutState.REVERTING:
+            self.workloads.put(replace(workload, rollout=RolloutState.FAILED))
+        else:
+            self.workloads.put(replace(workload, rollout=RolloutState.DONE, stable=workload.revision, failed=0, failure=""))
+        self.revisions.put(replace(self.revisions[workload.name, workload.revision], has_failed=False))
+        self._record(workload.name, stamps, f"revision {workload.revision} is ready")
+        return 0
+
+    def _fail_rollout(self, command: FailRollout, index: Index, stamps: Stamps) -> int:
+        workload = self._require_workload(command.name, command.term)
+        failed = workload.revision
+        self.revisions.put(replace(self.revisions[workload.name, failed], has_failed=True))
+        if workload.stable in (0, failed):
+            workload = replace(workload, term=int(index), rollout=RolloutState.FAILED)
+            what = f"revision {failed} failed"
+        else:
+            workload = replace(self._moved_to(workload, workload.stable, index, stamps), rollout=RolloutState.REVERTING)
+            what = f"reverted from revision {failed} to {workload.stable}"
+        self.workloads.put(replace(workload, failed=failed, failure=clipped(command.failure)))
+        self._record(workload.name, stamps, f"{what}: {command.failure}")
+        return 0

@@ -1,0 +1,103 @@
+"""Whether a task fits a node and its queue. A task holds its room from PLACED until it has ENDED (F7)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from loggos.fleet.bounds import NODE_TASKS_MAX
+from loggos.fleet.table_rows import FleetNode, Task
+from loggos.fleet.tables import FleetTables
+from loggos.fleet.workloads import DEFAULT_QUEUE, QueueSpec, WorkloadSpec
+
+
+def amounts_of(spec: WorkloadSpec) -> dict[str, int]:
+    """Return what one task reserves, by the names that queues use."""
+    resources = spec.resources
+    return {"cpu_milli": resources.cpu_milli, "memory_mib": resources.memory_mib, "gpu_milli": 1000 * resources.gpus}
+
+
+class _NodeUse:
+    """What the tasks on one node hold."""
+
+    def __init__(self) -> None:
+        self.amounts: Counter[str] = Counter()
+        self.tasks = 0
+        self.ports: set[int] = set()
+        self.devices: set[int] = set()
+
+    def add(self, spec: WorkloadSpec, devices: tuple[int, ...]) -> None:
+        self.amounts.update(amounts_of(spec))
+        self.tasks += 1
+        self.ports.add(spec.port)
+        self.devices.update(devices)
+
+
+class Room:
+    """The room that is left while the tables do not change, optionally as if the task `without` had ended.
+
+    It adds up only the nodes and queues about which it is asked.
+    """
+
+    def __init__(self, tables: FleetTables, without: Task | None = None) -> None:
+        self._tables = tables
+        self._without = without
+        self._nodes: dict[int, _NodeUse] = {}
+        self._queues: dict[str, Counter[str]] = {}
+
+    def obstacle(self, spec: WorkloadSpec, node: FleetNode, devices: tuple[int, ...] | None = None) -> str:
+        """Return why a task does not fit the node, or "" if it does. With `devices`, it must get exactly these GPUs."""
+        use = self._use_of_node(node.node)
+        offer = node.offer
+        needed = amounts_of(spec)
+        for name, offered in ("cpu_milli", offer.cpu_milli), ("memory_mib", offer.memory_mib), ("gpu_milli", 1000 * offer.gpus):
+            if needed[name] and use.amounts[name] + needed[name] > offered:
+                return f"node {node.node} has {max(offered - use.amounts[name], 0)} {name} free, and it needs {needed[name]}"
+        if use.tasks >= NODE_TASKS_MAX:
+            return f"node {node.node} has {NODE_TASKS_MAX} tasks, which is the limit"
+        if spec.port and spec.port in use.ports:
+            return f"port {spec.port} is taken on node {node.node}"
+        if devices is not None:
+            free = set(range(offer.gpus)) - use.devices
+            if not len(devices) == len(free.intersection(devices)) == spec.resources.gpus:
+                return f"it needs {spec.resources.gpus} of the free GPUs {sorted(free)} of node {node.node}"
+        for queue in self._limited_queues(spec.queue):
+            used = self._use_of_queue(queue.name)
+            for name, limit in queue.limit:
+                if needed[name] and used[name] + needed[name] > limit:
+                    return f"the queue {queue.name} uses {used[name]} of its limit of {limit} {name}, and it needs {needed[name]}"
+        return ""
+
+    def take(self, spec: WorkloadSpec, node: FleetNode, devices: tuple[int, ...]) -> None:
+        """Count a task that is about to be placed."""
+        self._use_of_node(node.node).add(spec, devices)
+        for queue in self._limited_queues(spec.queue):
+            self._use_of_queue(queue.name).update(amounts_of(spec))
+
+    def _use_of_node(self, node: int) -> _NodeUse:
+        if node not in self._nodes:
+            use = self._nodes[node] = _NodeUse()
+            for task in self._tables.tasks_on(node):
+                if task is not self._without:
+                    use.add(self._tables.spec_of(task), task.devices)
+        return self._nodes[node]
+
+    def _limited_queues(self, name: str) -> Iterator[QueueSpec]:
+        """Yield those of a queue and its ancestors that have a limit."""
+        queue = self._tables.queues.get(name or DEFAULT_QUEUE)
+        while queue is not None:
+            if queue.limit:
+                yield queue
+            queue = self._tables.queues.get(queue.parent)
+
+    def _use_of_queue(self, name: str) -> Counter[str]:
+        """Return what the tasks of a queue with a limit hold, with those of its descendants."""
+        if name not in self._queues:
+            tables = self._tables
+            used = self._queues[name] = Counter()
+            ignored = self._without and (self._without.workload, self._without.revision)
+            members = [each.name for each in tables.queues if any(up.name == name for up in self._limited_queues(each.name))]
+            for key in (key for member in members for key in tables.revisions_by_queue.of(member)):
+                if count := tables.holders_by_revision.count(key) - (key == ignored):
+                    used.update({what: count * amount for what, amount in amounts_of(tables.revisions[key].spec).items()})
+        return self._queues[name]

@@ -1,0 +1,116 @@
+"""The fleet's state machine: which services and tasks should run, and which do, on which nodes.
+
+Users propose what should run. The leader's controller (controller/) creates and ends tasks, the scheduling agent places them, and
+each node's agent reports on its own. tables.py has the state and its invariants, and handlers/ the commands' effects. This file
+adds what the cluster says about nodes.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.events import Event, NodeDrainChanged, NodeRemoved, NodeReplaced, RegistrationFenced
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet import commands
+from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX
+from loggos.fleet.controller import commands as decisions
+from loggos.fleet.handlers.secrets import SecretHandlers
+from loggos.fleet.handlers.tasks import TaskHandlers
+from loggos.fleet.handlers.workloads import WorkloadHandlers
+from loggos.fleet.table_rows import FleetNode, NodeMark
+
+
+class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
+    """The replicated state of the fleet."""
+
+    ID = commands.FLEET
+    LEVEL = 5
+    CONSUMES = (RegistrationFenced, NodeDrainChanged, NodeRemoved, NodeReplaced)
+
+    def __init__(self) -> None:
+        super().__init__(
+            {
+                commands.Apply: self._apply,
+                commands.Scale: self._scale,
+                commands.Revert: self._revert,
+                commands.Stop: self._stop,
+                commands.StartRun: self._start_run,
+                commands.SetSecret: self._set_secret,
+                commands.RemoveSecret: self._remove_secret,
+                commands.Offer: self._offer,
+                commands.Adopt: self._adopt,
+                commands.Report: self._report,
+                commands.Release: self._release,
+                commands.Place: self._place,
+                commands.Evict: self._evict,
+                commands.Explain: self._explain,
+                decisions.CreateTasks: self._create_tasks,
+                decisions.Retire: self._retire,
+                decisions.EndDrain: self._end_drain,
+                decisions.Doubt: self._doubt,
+                decisions.Lose: self._lose,
+                decisions.FinishRollout: self._finish_rollout,
+                decisions.FailRollout: self._fail_rollout,
+                decisions.EndRun: self._end_run,
+                decisions.Halt: self._halt,
+                decisions.Prune: self._prune,
+            }
+        )
+
+    def _offer(self, command: commands.Offer, index: Index, stamps: Stamps) -> int:
+        mark = self._mark_of(command.node)
+        old = self.nodes.get(command.node)
+        if command.node <= 0 or command.epoch <= mark.fenced_epoch or (old is not None and command.epoch < old.epoch):
+            raise CommandRejectedError(f"the epoch {command.epoch} of node {command.node} is fenced")
+        offer = command.offer
+        is_in_range = 0 <= offer.cpu_milli <= AMOUNT_MAX and 0 <= offer.memory_mib <= AMOUNT_MAX and 0 <= offer.gpus <= GPUS_MAX
+        if not is_in_range or len(msgspec.msgpack.encode(offer)) > OFFER_BYTES_MAX:
+            raise CommandRejectedError(f"node {command.node} offers impossible resources or too many labels: check its [fleet]")
+        node = FleetNode(command.node, command.epoch, offer, is_live=True, is_draining=mark.is_draining)
+        if node != old:
+            self.nodes.put(node)
+        return 0
+
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        """Apply what the cluster says about a node, and return whether that changed anything. No task ends here (F1)."""
+        if isinstance(event, RegistrationFenced):
+            return event.part == commands.AGENT and self.fence(event.node, event.epoch, stamps)
+        if isinstance(event, NodeDrainChanged):
+            return self._set_draining(event.node, event.is_draining)
+        assert isinstance(event, NodeRemoved | NodeReplaced)
+        return self._forget_node(event.node)
+
+    def fence(self, node: int, epoch: int, stamps: Stamps) -> bool:
+        """Reject all further commands of an agent, including an offer that is still on its way."""
+        mark = self._mark_of(node)
+        if epoch <= mark.fenced_epoch:
+            return False
+        self.marks.put(replace(mark, fenced_epoch=epoch))
+        row = self.nodes.get(node)
+        if row is not None and row.is_live and row.epoch <= epoch:
+            self.nodes.put(replace(row, is_live=False, down_ms=stamps.cluster_ms))
+        return True
+
+    def _set_draining(self, node: int, is_draining: bool) -> bool:
+        mark = self._mark_of(node)
+        if mark.is_draining == is_draining:
+            return False
+        self.marks.put(replace(mark, is_draining=is_draining))
+        if node in self.nodes:
+            self.nodes.put(replace(self.nodes[node], is_draining=is_draining))
+        return True
+
+    def _forget_node(self, node: int) -> bool:
+        """Drop a machine that is gone. It may still be running, so its exclusive tasks are lost only after their lease."""
+        was_draining = self._set_draining(node, False)
+        if node not in self.nodes:
+            return was_draining
+        self.nodes.drop(node)
+        for task in self.tasks_on(node):
+            self.tasks.put(replace(task, is_orphaned=True))
+        return True
+
+    def _mark_of(self, node: int) -> NodeMark:
+        return self.marks.get(node) or NodeMark(node)

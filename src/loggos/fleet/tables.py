@@ -1,0 +1,179 @@
+"""The tables of the fleet's state machine, their indexes, and the questions that handlers, controller and agents ask of them.
+
+Invariants:
+
+- The revision of every task, run and workload exists, and so does every version of a secret that an open task receives.
+- No two tasks of a workload are open (not ENDED) if either is exclusive, unless they belong to one run.
+- A placement never takes more than a node offers or a queue allows. A node can still shrink below what it holds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from loggos.base.ids import Stamps
+from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError, TableStateMachine
+from loggos.base.table import Table
+from loggos.fleet.bounds import CHANGES_KEPT, LIST_ITEMS_MAX, clipped
+from loggos.fleet.table_rows import (
+    Change,
+    FleetNode,
+    LastId,
+    NodeMark,
+    Revision,
+    Run,
+    RunState,
+    Secret,
+    Task,
+    TaskState,
+    Workload,
+)
+from loggos.fleet.workloads import DEFAULT_QUEUE, Pairs, QueueSpec, WorkloadSpec
+
+
+class FleetTables(TableStateMachine):
+    """The fleet's state. `FleetStateMachine` adds the handlers."""
+
+    def __init__(self, handlers: Mapping[type[Command], CommandHandler]) -> None:
+        self.nodes: Table[int, FleetNode] = Table(FleetNode, lambda row: row.node)
+        self.workloads: Table[str, Workload] = Table(Workload, lambda row: row.name)
+        self.revisions: Table[tuple[str, int], Revision] = Table(Revision, lambda row: (row.workload, row.number))
+        self.runs: Table[int, Run] = Table(Run, lambda row: row.id)
+        self.tasks: Table[int, Task] = Table(Task, lambda row: row.id)
+        self.queues: Table[str, QueueSpec] = Table(QueueSpec, lambda row: row.name)
+        self.secrets: Table[tuple[str, int], Secret] = Table(Secret, lambda row: (row.name, row.version))
+        self.changes: Table[int, Change] = Table(Change, lambda row: row.id)
+        self.marks: Table[int, NodeMark] = Table(NodeMark, lambda row: row.node)
+        self.last_ids: Table[str, LastId] = Table(LastId, lambda row: row.kind)
+
+        self.tasks_by_workload = self.tasks.group(lambda task: task.workload)
+        self.tasks_by_state = self.tasks.group(lambda task: task.state)
+        self.tasks_by_run = self.tasks.group(lambda task: task.run)
+        self.tasks_by_revision = self.tasks.group(lambda task: (task.workload, task.revision))
+        self.open_by_workload = self.tasks.group(lambda task: None if task.state is TaskState.ENDED else task.workload)
+        self.holders_by_node = self.tasks.group(lambda task: task.node if task.holds_room else None)
+        self.holders_by_revision = self.tasks.group(lambda task: (task.workload, task.revision) if task.holds_room else None)
+        self.revisions_by_workload = self.revisions.group(lambda revision: revision.workload)
+        self.revisions_by_queue = self.revisions.group(lambda revision: revision.spec.queue or DEFAULT_QUEUE)
+        self.revisions_by_parent = self.revisions.group(lambda revision: revision.spec.parent)
+        self.revisions_on_every_node = self.revisions.group(lambda revision: revision.spec.is_on_every_node)
+        self.revisions_with_cron = self.revisions.group(lambda revision: bool(revision.spec.cron))
+        self.idle_workloads = self.workloads.group(lambda workload: bool(workload.idle_ms) and not workload.is_removed)
+        self.runs_by_workload = self.runs.group(lambda run: run.workload)
+        self.secrets_by_name = self.secrets.group(lambda secret: secret.name)
+        self.changes_by_workload = self.changes.group(lambda change: change.workload)
+
+        public = (self.nodes, self.workloads, self.revisions, self.runs, self.tasks, self.queues, self.secrets, self.changes)
+        super().__init__((*public, self.marks, self.last_ids), handlers)
+
+    # --- reading -------------------------------------------------------------------------------------------------------------
+
+    def spec_of(self, row: Task | Run | Workload) -> WorkloadSpec:
+        """Return the specification of a task or run, or the current one of a workload."""
+        return self.revisions[row.name if isinstance(row, Workload) else row.workload, row.revision].spec
+
+    def tasks_of(self, name: str) -> list[Task]:
+        """Return a workload's tasks, including the ended ones that are kept, oldest first."""
+        return [self.tasks[task] for task in self.tasks_by_workload.of(name)]
+
+    def open_tasks_of(self, name: str) -> list[Task]:
+        """Return a workload's tasks that have not ended, oldest first."""
+        return [self.tasks[task] for task in self.open_by_workload.of(name)]
+
+    def tasks_on(self, node: int) -> list[Task]:
+        """Return the tasks that hold room on a node, oldest first. A drain is complete when there are none."""
+        return [self.tasks[task] for task in self.holders_by_node.of(node)]
+
+    def tasks_in(self, state: TaskState) -> list[Task]:
+        """Return the tasks in one state, oldest first."""
+        return [self.tasks[task] for task in self.tasks_by_state.of(state)]
+
+    def open_task_count(self) -> int:
+        """Return the number of tasks that have not ended."""
+        return len(self.tasks) - self.tasks_by_state.count(TaskState.ENDED)
+
+    def runs_of(self, name: str) -> list[Run]:
+        """Return a workload's runs, oldest first."""
+        return [self.runs[run] for run in self.runs_by_workload.of(name)]
+
+    def active_runs_of(self, name: str) -> list[Run]:
+        """Return a workload's runs that have not ended, oldest first."""
+        return [run for run in self.runs_of(name) if run.state is RunState.ACTIVE]
+
+    def revisions_of(self, name: str) -> list[Revision]:
+        """Return the revisions that are kept of a workload, oldest first."""
+        return [self.revisions[key] for key in self.revisions_by_workload.of(name)]
+
+    def changes_of(self, name: str) -> list[Change]:
+        """Return a workload's history, oldest first."""
+        return [self.changes[change] for change in self.changes_by_workload.of(name)]
+
+    def secret_version(self, name: str) -> int:
+        """Return the current version of a secret, or 0 if there is none of this name."""
+        versions = self.secrets_by_name.of(name)
+        return versions[-1][1] if versions else 0
+
+    def is_live(self, node: int, epoch: int) -> bool:
+        """Return whether the agent with this epoch is the node's live one."""
+        row = self.nodes.get(node)
+        return row is not None and row.is_live and row.epoch == epoch
+
+    # --- the rules that keep a singleton single ------------------------------------------------------------------------------
+
+    def rival_of(self, name: str, spec: WorkloadSpec, run: int = 0) -> Task | None:
+        """Return an open task that has to end before the workload gets another task with this specification (F8)."""
+        for task in self.open_tasks_of(name):
+            is_of_same_run = run != 0 and task.run == run
+            if not is_of_same_run and (spec.is_exclusive or self.spec_of(task).is_exclusive):
+                return task
+        return None
+
+    def is_unattended(self, task: Task) -> bool:
+        """Return whether the agent that adopted a task is fenced, so that nobody can renew its lease (F4)."""
+        return task.holds_room and task.epoch != 0 and not self.is_live(task.node, task.epoch)
+
+    def patience_ms(self, task: Task) -> int:
+        """Return how long a task must be in doubt before it may be declared lost (F3, F5).
+
+        The lease is that of the task's own revision, since that is the one that its runner enforces.
+        """
+        spec = self.spec_of(task)
+        if spec.is_exclusive:
+            return spec.timing.lease_ms
+        return 0 if task.is_orphaned else spec.timing.replace_ms
+
+    # --- for handlers --------------------------------------------------------------------------------------------------------
+
+    def _next_id(self, kind: str) -> int:
+        last = self.last_ids.get(kind)
+        value = last.value + 1 if last else 1
+        self.last_ids.put(LastId(kind, value))
+        return value
+
+    def _record(self, name: str, stamps: Stamps, what: str, user: str = "", inputs: Pairs = ()) -> None:
+        """Add an entry to a workload's history, and drop the oldest one if that is full."""
+        inputs = tuple((clipped(key), clipped(value)) for key, value in inputs[:LIST_ITEMS_MAX])
+        self.changes.put(Change(self._next_id("change"), name, stamps.wall_ms, clipped(what), clipped(user), inputs))
+        for change in self.changes_by_workload.of(name)[:-CHANGES_KEPT]:
+            self.changes.drop(change)
+
+    def _require_workload(self, name: str, term: int | None = None) -> Workload:
+        workload = self.workloads.get(name)
+        if workload is None:
+            raise CommandRejectedError(f"there is no service or task {clipped(name)!r}: `loggos fleet ls` lists them")
+        if term is not None and workload.term != term:
+            raise CommandRejectedError(f"{name} has changed since term {term}")
+        return workload
+
+    def _require_task(self, number: int, term: int | None = None) -> Task:
+        task = self.tasks.get(number)
+        if task is None or task.state is TaskState.ENDED:
+            raise CommandRejectedError(f"task {number} has ended, or never existed")
+        if term is not None and task.term != term:
+            raise CommandRejectedError(f"task {number} has changed since term {term}")
+        return task
+
+    def _require_agent(self, node: int, epoch: int) -> FleetNode:
+        if not self.is_live(node, epoch):
+            raise CommandRejectedError(f"node {node} has no live agent with the epoch {epoch}")
+        return self.nodes[node]
