@@ -8,7 +8,6 @@ from typing import Final
 from loggos.fleet.table_rows import FleetNode
 from loggos.fleet.workloads import LabelConstraint, WorkloadSpec
 
-NODE_LABEL: Final = "node"  # every node has this label, whose value is its id
 _TESTS: Final = ("=", "!=", "in", "exists", ">=", "<=")
 
 
@@ -27,7 +26,7 @@ def constraint_problem(constraint: LabelConstraint) -> str:
 
 def admits(node: FleetNode, spec: WorkloadSpec) -> bool:
     """Return whether a node's labels and taints allow a workload's tasks."""
-    labels = {**dict(node.offer.labels), NODE_LABEL: str(node.node)}
+    labels = dict(node.offer.labels)
     is_tolerated = all(taint in spec.tolerates for taint in node.offer.taints)
     return is_tolerated and all(_holds(constraint, labels.get(constraint.label)) for constraint in spec.constraints)
 

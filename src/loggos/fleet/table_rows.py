@@ -167,6 +167,21 @@ class Task(Record, frozen=True):
     created_wall_ms: int = 0
     started_wall_ms: int = 0
     is_promised: bool = False  # while it is PENDING: resources that become free are kept for it, so that it cannot starve
+    unready_ms: int = 0  # since when it has been running without being ready
+    failures: int = 0  # of the earlier attempts, as far as they count against `retries`
+    stop_reason: str = ""  # why the fleet is stopping it, or ""
+    is_evicted: bool = False
+    is_orphaned: bool = False  # its node was removed or replaced, so no agent may adopt it
+
+    @property
+    def holds_room(self) -> bool:
+        """Whether its resources are reserved on its node."""
+        return TaskState.PLACED <= self.state <= TaskState.STOPPING
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has neither ended nor been asked to."""
+        return self.state <= TaskState.RUNNING
 
     @property
     def is_published(self) -> bool:

@@ -22,7 +22,7 @@ from loggos.fleet.workloads import Kind
 
 
 def _entered(task: Task, state: TaskState, index: Index, stamps: Stamps) -> Task:
-    return replace(task, state=state, term=int(index), since_ms=stamps.cluster_ms)
+    return replace(task, state=state, term=int(index), since_ms=stamps.cluster_ms, is_promised=False)
 
 
 class TaskHandlers(RevisionSteps):
@@ -99,7 +99,8 @@ class TaskHandlers(RevisionSteps):
 
     def _explain(self, command: Explain, index: Index, stamps: Stamps) -> int:
         self._require_agent(command.node, command.epoch)
-        self._update(replace(self._require_pending(command.task, command.term), reason=clipped(command.reason)))
+        task = self._require_pending(command.task, command.term)
+        self._update(replace(task, reason=clipped(command.reason), is_promised=command.is_promised))
         return 0
 
     def _require_pending(self, number: int, term: int) -> Task:

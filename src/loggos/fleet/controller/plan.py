@@ -1,0 +1,140 @@
+"""The plan function of the fleet's controller (node/controller.py).
+
+    Controller(env, log, FLEET, machine.tables, FleetPlanner(machine).plan)
+
+It keeps no state, so a leader continues wherever its predecessor stopped. It looks only at the workloads that a change concerns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any, Final
+
+from loggos.base.state_machine import Command
+from loggos.fleet.bounds import COMMAND_ROWS_MAX
+from loggos.fleet.controller.commands import Doubt, EndDrain, Halt, Prune
+from loggos.fleet.controller.runs import RunPlanner, latest_attempts
+from loggos.fleet.controller.services import ServicePlanner
+from loggos.fleet.controller.step import Step
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.table_rows import RunState, Task, TaskState
+from loggos.fleet.workloads import Kind
+
+ADOPT_MS_MAX: Final = 30_000  # for a live agent to adopt a task that was placed on its node; it normally takes one commit
+ENDED_TASKS_KEPT: Final = 20  # of one workload, so that `logs` and `why` can show them; at least one run's worth
+ENDED_RUNS_KEPT: Final = 20  # of one workload
+TEMPORARY_KEPT_MS: Final = 3_600_000  # after its end, so that its submitter can come back for the result
+TEMPORARY_KEPT: Final = 200  # that have ended, so that a loop of `loggos run` cannot fill the table of workloads
+
+
+class FleetPlanner(ServicePlanner, RunPlanner):
+    """Decides which tasks to create and to end. Each method is one decision."""
+
+    def __init__(self, machine: FleetStateMachine) -> None:
+        self.machine = machine
+
+    def plan(self, changed: Sequence[Collection[Any]], now_ms: int) -> tuple[list[Command], int | None]:
+        """Return the commands to propose, and when to plan again. `changed` has the changed keys of each of the tables."""
+        commands: list[Command] = []
+        wakes_ms = []
+        for name in sorted(self.concerned_workloads(changed)):
+            if (workload := self.machine.workloads.get(name)) is not None:
+                step = Step(self.machine, workload, now_ms)
+                self.plan_workload(step)
+                commands += step.commands
+                wakes_ms += [] if step.wake_ms is None else [step.wake_ms]
+        commands += self.remove_oldest_temporary()
+        return commands, min(wakes_ms, default=None)
+
+    def concerned_workloads(self, changed: Sequence[Collection[Any]]) -> set[str]:
+        """Return the names of the workloads whose next step may depend on the changed rows."""
+        machine = self.machine
+        keys = dict(zip(machine.tables, changed, strict=True))
+        tasks = [task for task in map(machine.tasks.get, keys[machine.tasks]) if task is not None]
+        runs = [run for run in map(machine.runs.get, keys[machine.runs]) if run is not None]
+        parents = {*keys[machine.workloads], *(run.workload for run in runs)}
+        revisions = [key for parent in parents for key in machine.revisions_by_parent.of(parent)]
+        if keys[machine.nodes]:
+            tasks += [task for node in keys[machine.nodes] for task in machine.tasks_on(node)]
+            tasks += machine.tasks_in(TaskState.PENDING) + machine.tasks_in(TaskState.DRAINING)
+            revisions += machine.revisions_on_every_node.of(True)
+        return parents | {task.workload for task in tasks} | {name for name, _ in revisions}
+
+    def plan_workload(self, step: Step) -> None:
+        """Decide the next step for one workload."""
+        for task in step.tasks:
+            self.watch_silence(step, task)
+            if task.state is TaskState.DRAINING and self.is_drained(step, task):
+                step.commands.append(EndDrain(task.id, task.term))
+        workload = step.workload
+        parent = step.spec.parent
+        if workload.idle_ms and not workload.is_removed and step.has_passed(workload.idle_ms + TEMPORARY_KEPT_MS):
+            step.change_workload(Halt(workload.name, workload.term, "it was temporary", is_removed=True))
+        if workload.is_stopped:
+            for task in step.tasks:
+                step.end(task, f"{workload.name} was stopped")
+        elif parent and not workload.idle_ms and not self.machine.active_runs_of(parent):
+            step.change_workload(Halt(workload.name, workload.term, f"its parent {parent} has ended"))
+        elif step.spec.kind is Kind.SERVICE:
+            self.plan_service(step)
+        else:
+            self.plan_runs(step)
+        self.prune(step)
+
+    # --- tasks on their way out ----------------------------------------------------------------------------------------------
+
+    def watch_silence(self, step: Step, task: Task) -> None:
+        """Put a task in doubt when its agent is fenced, and declare it lost when that has lasted long enough (F5)."""
+        if not task.holds_room:
+            return
+        if not task.epoch:
+            if task.is_orphaned or not self.machine.nodes[task.node].is_live or step.has_passed(task.since_ms + ADOPT_MS_MAX):
+                step.lose(task)
+        elif not task.doubted_ms:
+            if self.machine.is_unattended(task):
+                step.commands.append(Doubt(task.id, task.epoch))
+        elif step.is_overdue(task) and not self.stays_until_replaced(task):
+            step.lose(task)
+
+    def stays_until_replaced(self, task: Task) -> bool:
+        """Return whether an overdue task stays valid until its successor is ready, as an ordinary replica does (F3)."""
+        return task.is_active and not task.run and not task.is_orphaned and not self.machine.spec_of(task).is_exclusive
+
+    def is_drained(self, step: Step, task: Task) -> bool:
+        """Return whether all proxies have let go of a replica, or have had their time (F8).
+
+        A proxy outlives its agent, so a node whose agent is restarting is waited for too.
+        """
+        timing = self.machine.spec_of(task).timing
+        holding = (node for node in self.machine.nodes if node.node not in task.released_by)
+        is_held = any(node.is_live or not step.has_passed(node.down_ms + timing.replace_ms) for node in holding)
+        return not is_held or step.has_passed(task.since_ms + timing.drain_ms)
+
+    # --- dropping rows -------------------------------------------------------------------------------------------------------
+
+    def prune(self, step: Step) -> None:
+        """Drop a workload's oldest ended tasks and runs, or all its rows once it is removed and its tasks have ended (F10)."""
+        machine = self.machine
+        name = step.workload.name
+        is_gone = step.workload.is_removed and not step.tasks
+        ended_runs = [run.id for run in machine.runs_of(name) if run.state is not RunState.ACTIVE]
+        busy = {task.run for task in step.tasks}
+        runs = [run for run in (ended_runs if is_gone else ended_runs[:-ENDED_RUNS_KEPT]) if run not in busy]
+        kept = 0 if is_gone else max(ENDED_TASKS_KEPT, step.spec.count if step.spec.kind is Kind.TASK else 0)
+        tasks = {task for run in runs for task in machine.tasks_by_run.of(run)}
+        if machine.tasks_by_workload.count(name) - len(step.tasks) > kept:
+            needed = {task.id for run in machine.active_runs_of(name) for task in latest_attempts(machine, run).values()}
+            ended = [task for task in machine.tasks_of(name) if task.state is TaskState.ENDED and task.id not in needed]
+            ended.sort(key=lambda task: task.term, reverse=True)
+            tasks.update(task.id for task in ended[kept:])
+        if tasks or runs or is_gone:
+            first = sorted(tasks)[:COMMAND_ROWS_MAX]
+            step.commands.append(Prune(name, tuple(first), tuple(runs[: COMMAND_ROWS_MAX - len(first)])))
+
+    def remove_oldest_temporary(self) -> Iterator[Command]:
+        """Remove ended temporary workloads before their time, if there are too many."""
+        machine = self.machine
+        if machine.idle_workloads.count(True) > TEMPORARY_KEPT:
+            idle = sorted(map(machine.workloads.__getitem__, machine.idle_workloads.of(True)), key=lambda each: each.idle_ms)
+            for workload in idle[:-TEMPORARY_KEPT]:
+                yield Halt(workload.name, workload.term, "it was temporary", is_removed=True)

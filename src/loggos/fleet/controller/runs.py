@@ -1,0 +1,108 @@
+"""The controller's decisions about batch tasks: which attempts to create, and when a run has succeeded or failed.
+
+A run has `count` numbers. Each has a series of attempts, of which only the latest matters. The next attempt is created only after
+the previous one has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from loggos.fleet.bounds import backoff_ms
+from loggos.fleet.controller.commands import EndRun, NewTask
+from loggos.fleet.controller.step import Step, describe_exit
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.table_rows import Cause, Run, Task, TaskState
+
+# The other causes are the fleet's doing, so they use up no retry.
+_OWN_CAUSES: Final = (Cause.EXITED, Cause.OUT_OF_MEMORY, Cause.NOT_STARTED, Cause.TIMED_OUT)
+
+
+def latest_attempts(machine: FleetStateMachine, run: Run) -> dict[int, Task]:
+    """Return the latest attempt at each of a run's tasks, by number."""
+    return {task.number: task for task in map(machine.tasks.__getitem__, machine.tasks_by_run.of(run.id))}
+
+
+def has_succeeded(task: Task) -> bool:
+    """Return whether a task has ended with the exit code 0."""
+    return task.state is TaskState.ENDED and task.exit is not None and task.exit.cause is Cause.EXITED and task.exit.code == 0
+
+
+def _failures(task: Task) -> int:
+    """Return the number of failed attempts up to and including this one."""
+    is_own_end = task.state is TaskState.ENDED and task.exit is not None and task.exit.cause in _OWN_CAUSES
+    return task.failures + (is_own_end and not has_succeeded(task) and not task.stop_reason)
+
+
+class RunPlanner:
+    """Each method is one decision."""
+
+    def plan_runs(self, step: Step) -> None:
+        """Decide the next step for a batch task that is not stopped."""
+        runs = step.machine.active_runs_of(step.workload.name)
+        active = {run.id for run in runs}
+        for task in step.tasks:
+            if task.run not in active:
+                step.end(task, "its run has ended")
+            elif task.is_active and step.is_displaced(task):
+                self.move_off_draining_node(step, task)
+        for position, run in enumerate(runs):
+            self.plan_run(step, run, runs[:position])
+
+    def move_off_draining_node(self, step: Step, task: Task) -> None:
+        """Evict a task if its next attempt has somewhere to go. Otherwise it may finish where it is."""
+        spec = step.machine.spec_of(task)
+        if step.fits(spec, step.open_nodes(spec), without=task):
+            step.end(task, f"node {task.node} is draining", is_evicted=True)
+        else:
+            step.recheck()
+
+    def plan_run(self, step: Step, run: Run, earlier: Sequence[Run]) -> None:
+        """End a run, or create the attempts that it lacks."""
+        spec = step.machine.spec_of(run)
+        latest = latest_attempts(step.machine, run)
+        if failed := next((task for task in latest.values() if _failures(task) > spec.retries), None):
+            step.commands.append(EndRun(run.id, f"task {failed.id} {describe_exit(failed)}"))
+            return
+        if sum(map(has_succeeded, latest.values())) == spec.count:
+            step.commands.append(EndRun(run.id))
+            return
+        new = [NewTask(run.id, number) for number in range(spec.count) if number not in latest]
+        new += self.restart_gang(step, list(latest.values())) if spec.is_gang else self.retries(step, list(latest.values()))
+        if new and self.may_run(step, run, earlier):
+            step.create(new)
+
+    def may_run(self, step: Step, run: Run, earlier: Sequence[Run]) -> bool:
+        """Return whether a run may have tasks. If it or an earlier one is exclusive, it waits for the end of that one."""
+        machine = step.machine
+        must_wait = bool(earlier) and any(machine.spec_of(each).is_exclusive for each in (run, *earlier))
+        return not must_wait and machine.rival_of(run.workload, machine.spec_of(run), run.id) is None
+
+    def retries(self, step: Step, latest: Sequence[Task]) -> list[NewTask]:
+        """Return the next attempts at the tasks that have ended without success, once their backoff has passed."""
+        ended = [task for task in latest if task.state is TaskState.ENDED and not has_succeeded(task)]
+        return [_next_attempt(task, _failures(task)) for task in ended if step.has_passed(_retry_ms(task))]
+
+    def restart_gang(self, step: Step, latest: Sequence[Task]) -> list[NewTask]:
+        """If a gang has lost a member, stop the others. Return the next attempts of all, once all have ended."""
+        broken = [task for task in latest if not task.is_active and not has_succeeded(task)]
+        if not broken:
+            return []
+        for task in latest:
+            if task.is_active:
+                step.end(task, f"its gang lost task {broken[0].id}")
+        if any(task.state is not TaskState.ENDED for task in latest) or not step.has_passed(max(map(_retry_ms, broken))):
+            return []
+        failures = max(map(_failures, latest))
+        return [_next_attempt(task, failures) for task in latest]
+
+
+def _retry_ms(task: Task) -> int:
+    """Return when a task may be retried. The first loss or eviction costs no delay, but a series of them does."""
+    failures = _failures(task)
+    return task.since_ms + backoff_ms(failures if failures > task.failures else task.attempt - failures)
+
+
+def _next_attempt(task: Task, failures: int) -> NewTask:
+    return NewTask(task.run, task.number, task.attempt + 1, failures, replaces=task.id)

@@ -1,0 +1,263 @@
+"""The controller's decisions about services: how many replicas to have, in which order to replace them, and when to give up.
+
+A replica is *old* if it is of another revision, on a draining node, or overdue on a silent one. All three kinds are replaced in
+the same way: the successor starts first, and the old replica ends once enough others are ready (F3, F8).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import chain, repeat
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.fleet.constraints import admits
+from loggos.fleet.controller.commands import FailRollout, FinishRollout, NewTask
+from loggos.fleet.controller.step import Step, describe_exit
+from loggos.fleet.table_rows import Cause, FleetNode, RolloutState, Task, TaskState
+from loggos.fleet.workloads import PROXY
+
+RESTARTS_MAX: Final = 3  # of a replica during its rollout; a crash loop need not wait for `start_ms` to be reverted
+PREPARE_MS_MAX: Final = 15 * 60_000  # for a node to build an environment, which may compile large packages
+
+
+class Replicas:
+    """A service's open tasks, sorted by what is to become of them."""
+
+    def __init__(self, step: Step) -> None:
+        self._step = step
+        self._current = {number: self._is_current(number) for number in {task.revision for task in step.tasks}}
+        self.good: list[Task] = []
+        self.old: list[Task] = []  # in the order in which they should end
+        self.useless: list[Task] = []  # old ones that serve nobody, so that nothing has to replace them first
+        self.leaving: list[Task] = []  # except those on silent nodes, for which no rollout waits
+        for task in step.tasks:
+            if not task.is_active:
+                self.leaving += [] if step.machine.is_unattended(task) else [task]
+            elif not (self.is_outdated(task) or step.is_displaced(task) or step.is_overdue(task)):
+                self.good.append(task)
+            else:
+                (self.useless if self._is_useless(task) else self.old).append(task)
+        self.old.sort(key=lambda task: (not step.is_overdue(task), step.is_serving(task), not step.is_displaced(task)))
+
+    def is_outdated(self, task: Task) -> bool:
+        """Return whether an open task has to be replaced by one of the current revision."""
+        return not self._current[task.revision]
+
+    def _is_current(self, number: int) -> bool:
+        """A revision that differs only in its count runs the same replicas."""
+        step = self._step
+        revision = step.machine.revisions[step.workload.name, number]
+        rescaled = replace(revision.spec, count=step.spec.count, autoscale=step.spec.autoscale)
+        return number == step.workload.revision or (rescaled == step.spec and not revision.has_failed)
+
+    def _is_useless(self, task: Task) -> bool:
+        # An unready replica of the stable revision is kept for now: it may recover, and the rollout may fail.
+        is_unproven = self.is_outdated(task) and task.revision != self._step.workload.stable
+        is_expendable = is_unproven or self._step.is_displaced(task)
+        return task.state is TaskState.PENDING or (is_expendable and not task.is_ready)
+
+    def why_old(self, task: Task) -> str:
+        """Return the reason for which an old replica is stopped."""
+        if self.is_outdated(task):
+            return f"replaced by revision {self._step.workload.revision}"
+        return f"node {task.node} is draining"
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the previous step of a rollout is complete, apart from replicas that are waiting for room."""
+        started = (task for task in self.good if task.state is not TaskState.PENDING)
+        return not self.leaving and not self.useless and all(map(self._step.is_serving, started))
+
+
+class ServicePlanner:
+    """Each method is one decision."""
+
+    def plan_service(self, step: Step) -> None:
+        """Decide the next step for a service that is not stopped."""
+        replicas = Replicas(step)
+        workload = step.workload
+        if workload.rollout is RolloutState.ROLLING and (failure := self.rollout_failure(step, replicas)):
+            step.change_workload(FailRollout(workload.name, workload.term, failure))
+            return
+        for task in replicas.useless:
+            step.end(task, replicas.why_old(task))
+        if step.spec.is_exclusive:
+            self.plan_singleton(step, replicas)
+        elif step.spec.is_on_every_node:
+            self.plan_every_node(step, replicas)
+        else:
+            self.plan_replicas(step, replicas)
+        is_rolling = workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING) or workload.failed == workload.revision
+        if is_rolling and self.is_rolled_out(step, replicas):
+            step.change_workload(FinishRollout(workload.name, workload.term))
+
+    # --- the three shapes of a service ---------------------------------------------------------------------------------------
+
+    def plan_singleton(self, step: Step, replicas: Replicas) -> None:
+        """Stop the old task, and create its successor only when it has ended (F8)."""
+        for task in replicas.old:
+            if replicas.is_outdated(task) or step.fits(step.spec, step.open_nodes(step.spec), without=task):
+                step.end(task, replicas.why_old(task))
+            else:
+                step.recheck()  # it is better off on a draining node than on none
+        self.scale_down(step, replicas.good)
+        if step.workload.replicas and not replicas.good and not replicas.old:
+            self.create_replicas(step, replicas, 1)
+
+    def plan_replicas(self, step: Step, replicas: Replicas) -> None:
+        """Keep the wanted number of replicas, with one more while old ones are being replaced."""
+        wanted = step.workload.replicas
+        self.scale_down(step, replicas.good)
+        exclusive = [task for task in replicas.old if step.machine.spec_of(task).is_exclusive]
+        ending = exclusive or replicas.old[: self.spare_count(step, replicas)]
+        for task in ending:
+            step.end(task, replicas.why_old(task))
+
+        working = [task for task in replicas.old if not step.is_overdue(task)]
+        missing = wanted - len(replicas.good) - len(working)
+        is_waiting = any(task.state is TaskState.PENDING for task in replicas.good)
+        if missing > 0:
+            self.create_replicas(step, replicas, missing)
+        elif ending or not replicas.old or not replicas.is_settled:
+            return
+        elif is_waiting:
+            self.make_room(step, replicas, replicas.old, step.open_nodes(step.spec))
+        elif len(replicas.good) < wanted:
+            self.create_replicas(step, replicas, 1)
+
+    def plan_every_node(self, step: Step, replicas: Replicas) -> None:
+        """Keep one replica on each open node, and update one node at a time. A silent node keeps its replica."""
+        nodes = {node.node: node for node in step.open_nodes(step.spec)}
+        good = {task.wanted_node: task for task in replicas.good}
+        old: dict[int, Task] = {}
+        for task in (*replicas.good, *replicas.old):
+            is_good = task is good.get(task.wanted_node)
+            successor = good.get(task.node)
+            if reason := self._why_unwanted(step, task):
+                step.end(task, reason)
+            elif is_good or not replicas.is_outdated(task):
+                if not is_good and successor is not None:
+                    step.end(task, "its node has another replica")
+            elif step.is_overdue(task) or step.machine.spec_of(task).is_exclusive or (successor and step.is_serving(successor)):
+                step.end(task, replicas.why_old(task))
+            else:
+                old[task.node] = task
+
+        new = [NewTask(wanted_node=node) for node in nodes if node not in good and node not in old]
+        outdated = [node for node in old if node in nodes]
+        if outdated and not new and not step.commands and replicas.is_settled:
+            node = next((node for node in outdated if node in good), outdated[0])
+            if node in good:
+                self.make_room(step, replicas, [old[node]], [nodes[node]])
+            elif step.spec.name == PROXY:  # its port is the node's, so two cannot run at once
+                step.end(old[node], replicas.why_old(old[node]))
+            else:
+                new = [NewTask(replaces=old[node].id, wanted_node=node)]
+        # A proxy's successor waits for that port.
+        closing = {task.node for task in step.tasks if not task.is_active and step.spec.name == PROXY}
+        if new and self.may_create(step):
+            step.create([each for each in new if each.wanted_node not in closing])
+
+    def _why_unwanted(self, step: Step, task: Task) -> str:
+        """Return why a service on every node should have no replica where this one is, or ""."""
+        node = step.machine.nodes.get(task.node or task.wanted_node)
+        if node is None or (task.state is TaskState.PENDING and not node.is_live):
+            return "its node is gone"
+        if node.is_draining:
+            return f"node {node.node} is draining"
+        return "" if admits(node, step.spec) else f"node {node.node} does not meet its constraints"
+
+    # --- adding and removing replicas ----------------------------------------------------------------------------------------
+
+    def spare_count(self, step: Step, replicas: Replicas) -> int:
+        """Return how many old replicas may end, because enough others are ready."""
+        return max(sum(map(step.is_serving, replicas.good)) + len(replicas.old) - step.workload.replicas, 0)
+
+    def scale_down(self, step: Step, good: Sequence[Task]) -> None:
+        """Stop the replicas beyond the wanted number: first those that serve nobody, then those that share a node."""
+        surplus = len(good) - step.workload.replicas
+        if surplus <= 0:
+            return
+        seen: Counter[int] = Counter()
+        ranked = []
+        for task in good:
+            seen[task.node] += 1
+            ranked.append((step.is_serving(task), task.state, -seen[task.node], -task.id))
+        for *_, negated_id in sorted(ranked)[:surplus]:
+            step.end(step.machine.tasks[-negated_id], "the service has more replicas than it needs")
+
+    def may_create(self, step: Step) -> bool:
+        """Return whether the backoff has passed, and no task is open beside which another must not run."""
+        return step.machine.rival_of(step.workload.name, step.spec) is None and step.has_passed(step.workload.retry_ms)
+
+    def create_replicas(self, step: Step, replicas: Replicas, count: int) -> None:
+        """Create replicas, each as the successor of a task that has none."""
+        if not self.may_create(step):
+            return
+        tasks = step.machine.tasks_of(step.workload.name)
+        replaced = {task.replaces for task in tasks if task.is_active}
+        newest = max((task.since_ms for task in replicas.good), default=0)
+        gone = [task for task in reversed(tasks) if not task.is_active and task.since_ms >= newest]
+        predecessors = chain((task.id for task in (*replicas.old, *gone) if task.id not in replaced), repeat(0))
+        step.create([NewTask(replaces=next(predecessors)) for _ in range(count)])
+
+    def make_room(self, step: Step, replicas: Replicas, old: Sequence[Task], nodes: Sequence[FleetNode]) -> None:
+        """Stop one old replica before its successor starts, if that fits nowhere, but would fit without the old one."""
+        step.recheck()
+        if step.fits(step.spec, nodes):
+            return
+        for task in old:
+            # Its end frees room on its own node, and on other nodes only through the limit of a queue.
+            affected = [node for node in nodes if node.node == task.node or len(step.machine.queues)]
+            if step.fits(step.spec, affected, without=task):
+                step.end(task, f"{replicas.why_old(task)}, and its successor needs its room")
+                return
+
+    # --- the end of a rollout ------------------------------------------------------------------------------------------------
+
+    def is_rolled_out(self, step: Step, replicas: Replicas) -> bool:
+        """Return whether all wanted replicas are ready, and no other revision is left on a live node."""
+        if step.commands or any(replicas.is_outdated(task) and not step.machine.is_unattended(task) for task in step.tasks):
+            return False
+        ready = [task for task in (*replicas.good, *replicas.old) if step.is_serving(task)]
+        if step.spec.is_on_every_node:
+            return {task.node for task in ready} >= {node.node for node in step.open_nodes(step.spec)}
+        return len(ready) >= step.workload.replicas
+
+    def rollout_failure(self, step: Step, replicas: Replicas) -> str:
+        """Return why the current revision will not get ready, or "" while there is hope."""
+        workload = step.workload
+        ended = [task for task in step.machine.tasks_of(workload.name) if task.state is TaskState.ENDED]
+        for task in ended:
+            is_of_rollout = task.revision == workload.revision and task.token > workload.rollout_index
+            if is_of_rollout and task.exit is not None and task.exit.cause is Cause.NOT_STARTED:
+                return f"task {task.id} {describe_exit(task)}"
+        # A replica that waits for room fails the rollout only if going back would help.
+        is_blocking = any(map(replicas.is_outdated, replicas.old)) or not any(task.is_ready for task in replicas.good)
+        may_time_out = is_blocking and replicas.is_settled and workload.stable not in (0, workload.revision)
+        freed_ms = max((task.since_ms for task in ended), default=0)
+        for task in replicas.good:
+            if task.state is not TaskState.PENDING:
+                if failure := self.start_failure(step, task):
+                    return f"task {task.id} {failure}"
+            elif may_time_out and step.has_passed(max(task.since_ms, freed_ms) + step.spec.timing.start_ms):
+                return f"task {task.id} was not placed: {task.reason or 'no node has room for it'}"
+        return ""
+
+    def start_failure(self, step: Step, task: Task) -> str:
+        """Return how a replica that is on a node has failed to get ready, or ""."""
+        if task.is_ready or step.machine.is_unattended(task):
+            return ""
+        if task.state is TaskState.PLACED:
+            is_late = step.has_passed(task.since_ms + PREPARE_MS_MAX)
+            return f"did not start within {PREPARE_MS_MAX // 60_000} minutes" if is_late else ""
+        if task.restarts >= RESTARTS_MAX and task.token > step.workload.rollout_index:
+            return f"was restarted {task.restarts} times, and last {describe_exit(task)}"
+        start_ms = step.spec.timing.start_ms
+        if not step.has_passed(task.unready_ms + start_ms):
+            return ""
+        cause = f"it {describe_exit(task)}" if task.exit else task.health
+        return f"was not ready within {start_ms / 1000:g} s{cause and ': '}{cause}"

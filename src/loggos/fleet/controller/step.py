@@ -1,0 +1,115 @@
+"""One step of the controller for one workload: what it sees, and what it has decided so far."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from loggos.base.state_machine import Command
+from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.constraints import admits
+from loggos.fleet.controller.commands import CreateTasks, Lose, NewTask, Retire
+from loggos.fleet.room import Room
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.table_rows import Cause, FleetNode, Task, Workload
+from loggos.fleet.workloads import WorkloadSpec
+
+RECHECK_MS: Final = 5_000  # for a workload that waits for room, which the rows of other workloads hold
+
+
+class Step:
+    """The commands for one workload. Each is decided on the same tables, so at most one may name the workload's term."""
+
+    def __init__(self, machine: FleetStateMachine, workload: Workload, now_ms: int) -> None:
+        self.machine = machine
+        self.workload = workload
+        self.spec = machine.spec_of(workload)
+        self.tasks = machine.open_tasks_of(workload.name)
+        self.now_ms = now_ms
+        self.commands: list[Command] = []
+        self.wake_ms: int | None = None
+        self._ending: set[int] = set()
+        self._has_changed_workload = False
+
+    def has_passed(self, deadline_ms: int) -> bool:
+        """Return whether a time has come. If it has not, the controller runs again then."""
+        if self.now_ms < deadline_ms:
+            self.wake_ms = deadline_ms if self.wake_ms is None else min(self.wake_ms, deadline_ms)
+        return self.now_ms >= deadline_ms
+
+    def recheck(self) -> None:
+        """Run again soon, even if none of this workload's rows changes."""
+        self.has_passed(self.now_ms + RECHECK_MS)
+
+    def is_overdue(self, task: Task) -> bool:
+        """Return whether a task has been in doubt for so long that it may be declared lost."""
+        return task.doubted_ms != 0 and self.has_passed(task.doubted_ms + self.machine.patience_ms(task))
+
+    def is_serving(self, task: Task) -> bool:
+        """Return whether a task is ready, according to an agent that is still live."""
+        return task.is_published and not self.machine.is_unattended(task)
+
+    def is_displaced(self, task: Task) -> bool:
+        """Return whether a task is on a draining node."""
+        node = self.machine.nodes.get(task.node)
+        return node is not None and node.is_draining
+
+    def open_nodes(self, spec: WorkloadSpec) -> list[FleetNode]:
+        """Return the nodes that take tasks of this specification, if they have room."""
+        return [node for node in self.machine.nodes if node.is_live and not node.is_draining and admits(node, spec)]
+
+    def fits(self, spec: WorkloadSpec, nodes: Iterable[FleetNode], without: Task | None = None) -> bool:
+        """Return whether a task would fit one of the nodes, if the task `without` had ended."""
+        room = Room(self.machine, without)
+        return any(not room.obstacle(spec, node) for node in nodes)
+
+    def end(self, task: Task, reason: str, *, is_evicted: bool = False) -> None:
+        """Stop a task, or declare it lost if it is overdue."""
+        if self.is_overdue(task):
+            self.lose(task)
+        elif task.is_active and task.id not in self._ending:
+            self._ending.add(task.id)
+            self.commands.append(Retire(task.id, task.term, reason, is_evicted))
+
+    def lose(self, task: Task) -> None:
+        """Declare a task lost."""
+        if task.id not in self._ending:
+            self._ending.add(task.id)
+            self.commands.append(Lose(task.id, task.epoch))
+
+    def create(self, tasks: Sequence[NewTask]) -> None:
+        """Create tasks, or as many as one command holds. The next step creates the rest."""
+        batch = tuple(tasks[:COMMAND_ROWS_MAX])
+        if batch and self.machine.open_task_count() + len(batch) > OPEN_TASKS_MAX:
+            self.recheck()
+        elif batch:
+            self.change_workload(CreateTasks(self.workload.name, self.workload.term, batch))
+
+    def change_workload(self, command: Command) -> None:
+        """Add a command that names the workload's term, unless there is one. That one causes the next step."""
+        if not self._has_changed_workload:
+            self._has_changed_workload = True
+            self.commands.append(command)
+
+
+def describe_exit(task: Task) -> str:
+    """Return how a task's command last ended, as the end of a sentence about the task."""
+    exit = task.exit
+    if exit is None:
+        return "ended"
+    if exit.cause is Cause.EXITED:
+        what = f"exited with code {exit.code}" if exit.code >= 0 else f"was killed by signal {-exit.code}"
+    else:
+        what = _ENDINGS[exit.cause]
+    return f"{what}: {exit.detail}" if exit.detail else what
+
+
+_ENDINGS: Final = {
+    Cause.STOPPED: "was stopped",
+    Cause.OUT_OF_MEMORY: "ran out of memory",
+    Cause.NOT_STARTED: "could not start",
+    Cause.LEASE_EXPIRED: "lost its lease",
+    Cause.TIMED_OUT: "ran for too long",
+    Cause.EVICTED: "was evicted",
+    Cause.LOST: "was lost",
+}
