@@ -1,0 +1,280 @@
+"""The controller's decisions about services, with fake agents."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.base.events import NodeDrainChanged, NodeRemoved, NodeReplaced
+from loggos.fleet.bounds import BACKOFF_MAX_MS
+from loggos.fleet.commands import Adopt, Apply, Revert, Scale, SetSecret, Stop
+from loggos.fleet.controller.commands import Lose
+from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
+from loggos.fleet.table_rows import Cause, RolloutState, TaskState
+from loggos.fleet.workloads import PROXY, LabelConstraint, QueueSpec, SecretRef
+from tests.fleet.machine.world import OFFER, TIMING, Host, World, service
+
+
+def roll(world: World, name: str = "api", ticks: int = 40) -> tuple[int, int]:
+    """Run, and return the least number of serving replicas and the greatest number of open ones."""
+    counts = []
+    for _ in range(ticks):
+        world.run(1)
+        counts.append((len(world.serving(name)), len(world.open(name))))
+    return min(serving for serving, _ in counts), max(open_count for _, open_count in counts)
+
+
+def revisions(world: World, name: str = "api") -> list[int]:
+    return [task.revision for task in world.serving(name)]
+
+
+def started(count: int = 3, nodes: int = 3, **fields: Any) -> World:
+    world = World(nodes)
+    world.apply(service(count=count, **fields), ticks=3)
+    assert world.workload().rollout is RolloutState.DONE
+    return world
+
+
+def test_a_settled_fleet_proposes_nothing_and_sets_no_timer() -> None:
+    world = started()
+    assert world.planner.plan([table.keys() for table in world.machine.tables], world.now_ms) == ([], None)
+    digest = world.machine.digest()
+    world.apply(service(count=3), ticks=3)
+    assert world.machine.digest() == digest
+
+
+def test_a_change_concerns_only_its_own_workload() -> None:
+    world = World()
+    world.apply(*(service(f"s{number}", cpu=1) for number in range(20)), ticks=3)
+    world.do(Scale("s7", 2))
+    assert world.planner.concerned_workloads(world.watches) == {"s7"}
+
+
+def test_an_update_starts_one_replica_before_it_stops_one() -> None:
+    world = started()
+    world.apply(service(command="serve 2", count=3))
+    assert roll(world) == (3, 4)
+    assert revisions(world) == [2, 2, 2] and world.workload().stable == 2
+    assert [task.replaces for task in world.open()] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("fields", [{"port": 80}, {"cpu": 900}, {"queue": "small"}, {"port": 80, "is_on_every_node": True}])
+def test_an_update_without_room_stops_one_replica_first(fields: dict[str, Any]) -> None:
+    world = World()
+    world.do(Apply((), (QueueSpec("small", 1, limit=(("cpu_milli", 300),)),)))
+    world.apply(service(count=3, **fields), ticks=3)
+    world.apply(service(command="serve 2", count=3, **fields))
+    assert roll(world)[0] == 2
+    assert revisions(world) == [2, 2, 2] and world.workload().rollout is RolloutState.DONE
+
+
+@pytest.mark.parametrize("is_on_every_node", [False, True])
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"command": "missing"}, "could not start: no such file"),
+        ({"command": "crash"}, "restarted 3 times, and last exited with code 3"),
+        ({"command": "unready"}, "not ready within 20 s: GET /health: 500"),
+        ({"cpu": 5_000}, "was not placed"),
+    ],
+)
+def test_a_bad_revision_is_reverted_while_the_old_one_serves(fields: dict[str, Any], cause: str, is_on_every_node: bool) -> None:
+    world = started(is_on_every_node=is_on_every_node)
+    before = world.serving()
+    world.apply(service(count=3, is_on_every_node=is_on_every_node, **fields), ticks=30)
+    workload = world.workload()
+    assert (workload.rollout, workload.revision, workload.failed) == (RolloutState.FAILED, 1, 2)
+    assert cause in workload.failure and cause in world.history()
+    assert world.open() == before
+
+
+def test_a_revert_skips_a_revision_that_failed() -> None:
+    world = started()
+    world.apply(service(command="missing", count=3), ticks=5)
+    world.apply(service(command="serve 3", count=3), ticks=20)
+    assert world.do(Revert("api")) == 1
+    assert roll(world) == (3, 4) and revisions(world) == [1, 1, 1]
+
+
+@pytest.mark.parametrize("ticks", range(1, 8))
+def test_a_rollout_can_be_overtaken_at_any_step(ticks: int) -> None:
+    for command, revision in (Apply((service(command="serve 3", count=3),)), 3), (Revert("api"), 1):
+        world = started()
+        world.apply(service(command="serve 2", count=3), ticks=ticks)
+        world.do(command)
+        assert roll(world, ticks=20)[0] == 3
+        assert revisions(world) == [revision] * 3 and world.workload().rollout is RolloutState.DONE
+
+
+def test_a_changed_count_restarts_nothing_and_a_changed_secret_everything() -> None:
+    world = World()
+    world.do(SetSecret("db", b"1"))
+    world.apply(service(count=2, secrets=(SecretRef("db"),)), ticks=3)
+    world.apply(service(count=3, secrets=(SecretRef("db"),)), ticks=3)
+    assert [task.id for task in world.serving()] == [1, 2, 3] and world.workload().rollout is RolloutState.DONE
+    world.do(Scale("api", 4))
+    world.do(SetSecret("db", b"2"))
+    world.run(25)
+    assert [world.machine.spec_of(task).secrets for task in world.serving()] == [(SecretRef("db", 2),)] * 4
+
+
+def test_scaling_down_keeps_replicas_spread() -> None:
+    world = started(count=6)
+    world.do(Scale("api", 3))
+    world.run(4)
+    assert sorted(task.node for task in world.open()) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("is_restarting", [False, True])
+def test_a_replica_is_not_stopped_before_the_proxies_let_go(is_restarting: bool) -> None:
+    """No SIGTERM before the proxies have let go, but at most `drain_ms` later (kubernetes#43576)."""
+    world = started(count=1)
+    world.hosts[3].releases = False
+    if is_restarting:
+        world.silence(3)
+    world.do(Stop("api"))
+    world.run(5)
+    assert [(task.state, task.released_by) for task in world.open()] == [(TaskState.DRAINING, (1, 2))]
+    world.run(1)
+    assert not world.open()
+
+
+def test_a_drain_does_not_wait_for_a_lost_node() -> None:
+    world = started(count=1)
+    world.silence(3)
+    world.run(20)
+    world.do(Stop("api"))
+    world.run(2)
+    assert not world.open()
+
+
+def test_a_service_is_recreated_for_ever_with_capped_backoff() -> None:
+    """Services restart for ever, with capped backoff (supervisor#487)."""
+    world = World(1)
+    world.apply(service(command="missing"), ticks=800)
+    tasks = world.machine.tasks_of("api")
+    gaps = [later.created_wall_ms - earlier.created_wall_ms for earlier, later in pairwise(tasks)]
+    assert BACKOFF_MAX_MS <= gaps[-1] == max(gaps) <= BACKOFF_MAX_MS + 2_000
+    assert len(tasks) <= ENDED_TASKS_KEPT + 1 < tasks[-1].id
+    assert world.workload().rollout is RolloutState.FAILED
+
+
+def test_a_restart_of_a_node_changes_no_task() -> None:
+    world = World(1)
+    world.apply(service(), service("one", is_exclusive=True), ticks=3)
+    world.silence(1)
+    world.run(15)
+    assert all(task.doubted_ms for task in world.machine.tasks)
+    world.join(1)
+    world.run(40)
+    assert [(task.id, task.is_published, task.doubted_ms) for task in world.machine.tasks] == [(1, True, 0), (2, True, 0)]
+
+
+def test_a_silent_nodes_replica_stays_until_it_is_replaced() -> None:
+    """A returning node's replicas stay until replaced (nomad#5876)."""
+    world = started(port=80)
+    world.silence(3)
+    world.run(100)
+    assert [task.state for task in world.open()] == [TaskState.RUNNING] * 3 + [TaskState.PENDING]
+    world.join(3)
+    world.run(2)
+    assert [task.id for task in world.open()] == [1, 2, 3]
+
+
+def test_a_silent_nodes_replica_is_lost_once_its_successor_is_ready() -> None:
+    world = started()
+    world.silence(3)
+    assert roll(world, ticks=25) == (3, 4)
+    lost = world.machine.tasks[3]
+    assert lost.exit is not None and lost.exit.cause is Cause.LOST and world.open()[-1].replaces == 3
+
+
+@pytest.mark.parametrize("event", [None, NodeRemoved(1), NodeReplaced(1)])
+def test_a_singletons_successor_waits_for_the_lease_of_the_old_revision(event: NodeRemoved | NodeReplaced | None) -> None:
+    world = started(count=1, is_exclusive=True)
+    world.silence(1)
+    if event is not None:
+        world.event(event)
+        world.abandoned.append(world.hosts[1])
+        world.hosts[1] = Host(1)
+        world.join(1)
+        assert not world.propose(Adopt(1, world.hosts[1].epoch, 1)).is_done
+    world.do(Stop("api", is_removed=True))
+    world.run(1)
+    world.apply(service(timing=replace(TIMING, lease_ms=3_000)), ticks=29)
+    assert [task.id for task in world.open()] == [1]
+    assert not world.propose(Lose(1, 0)).is_done
+    world.run(3)
+    assert revisions(world) == [2]
+
+
+def test_an_adoption_cancels_a_doubt_and_is_refused_after_the_loss() -> None:
+    world = started(count=1, is_exclusive=True)
+    world.silence(1)
+    world.control()
+    world.pass_time(TIMING.lease_ms)
+    [late] = world.plan()
+    world.join(1)
+    world.do(Adopt(1, world.hosts[1].epoch, 1))
+    assert isinstance(late, Lose) and not world.propose(late).is_done
+    world.silence(1)
+    world.run(31)
+    world.join(1)
+    assert not world.propose(Adopt(1, world.hosts[1].epoch, 1)).is_done
+
+
+def test_replicas_that_become_a_singleton_all_end_first() -> None:
+    world = started()
+    world.apply(service(is_exclusive=True))
+    for _ in range(8):
+        world.run(1)
+        assert len({task.revision for task in world.open()}) <= 1
+    assert revisions(world) == [2]
+
+
+def test_a_task_that_is_never_adopted_is_replaced() -> None:
+    world = World(1)
+    world.hosts[1].adopts = False
+    world.apply(service(is_exclusive=True), ticks=31)
+    assert [task.id for task in world.open()] == [2] and "did not take it over" in world.history()
+
+
+def test_a_drain_moves_replicas_and_singletons_off_a_node() -> None:
+    world = World(1)
+    world.apply(service(count=2), service("one", is_exclusive=True), service(PROXY, is_on_every_node=True), ticks=3)
+    world.event(NodeDrainChanged(1, is_draining=True))
+    world.run(10)
+    assert len(world.serving()) == 2 and len(world.serving("one")) == 1, "they have nowhere to go"
+    world.hosts[2] = Host(2)
+    world.join(2)
+    assert roll(world)[0] == 2
+    assert not world.machine.tasks_on(1) and len(world.machine.tasks_on(2)) == 4
+
+
+def test_a_service_on_every_node_follows_nodes_and_labels() -> None:
+    world = started(is_on_every_node=True, constraints=(LabelConstraint("disk", "!=", ("slow",)),))
+    world.join(2, replace(OFFER, labels=(("disk", "slow"),)))
+    world.silence(3)
+    world.run(60)
+    assert [task.id for task in world.open()] == [1, 3]
+    world.event(NodeRemoved(3))
+    world.run(1)
+    assert [task.node for task in world.open()] == [1]
+
+
+def test_two_proxies_never_share_a_node() -> None:
+    world = World()
+    world.apply(service(PROXY, is_on_every_node=True), ticks=3)
+    world.apply(service(PROXY, "serve 2", is_on_every_node=True))
+    assert roll(world, PROXY) == (2, 3) and revisions(world, PROXY) == [2, 2, 2]
+
+
+def test_a_removed_service_leaves_no_rows() -> None:
+    world = started()
+    world.do(Stop("api", is_removed=True))
+    world.run(3)
+    machine = world.machine
+    assert not [*machine.workloads, *machine.revisions, *machine.tasks, *machine.changes]
