@@ -149,6 +149,7 @@ class _LoggosUp:
                     "up",
                     "--json",
                     "--restart",
+                    "--no-fleet",
                     "--base-port",
                     str(base),
                     "--data",

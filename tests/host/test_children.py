@@ -145,7 +145,7 @@ def play_ahead(directory: Path) -> None:
 
     async def main() -> None:
         world = HostEnvironment(directory)
-        world.host_children.preforked = ahead
+        world.host_children.preforked = [ahead]
         first = await world.children.start(waits, str(directory).encode(), "a")
         pid = await asyncio.to_thread(number_of, directory / "here")
         assert pid == ahead.pid == first.pid  # type: ignore[attr-defined]

@@ -15,6 +15,7 @@ from loggos.cli.init_cluster import StartOptions, init_from_backup, prepare_foun
 from loggos.cli.join import parse_console, read_token
 from loggos.cli.node_files import INIT_PENDING, NodeFiles, default_directories, format_toml
 from loggos.cli.node_settings import MachineOptions, first_settings, validated, with_cluster_settings, with_options
+from loggos.fleet.config import FleetConfig
 from loggos.security.join_tokens import JoinToken
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.reserved_ports import reserved_base
@@ -62,7 +63,11 @@ def test_toml_is_read_back_as_it_was_written():
 
 def test_a_founder_is_secured_and_runs_all_services(files, machine):
     config = prepare_founder(files, machine, "orders")
-    assert (config.cluster, config.security.mode, sorted(config.services)) == ("orders", "enforced", ["files", "streams"])
+    assert (config.cluster, config.security.mode, sorted(config.services)) == (
+        "orders",
+        "enforced",
+        ["files", "fleet", "streams"],
+    )
     assert config == update_config(files, MachineOptions())
     assert {stat.S_IMODE(path.stat().st_mode) for path in files.directory.rglob("*") if path.is_file()} == {0o600}
     assert NodeFiles.locate(None, files.directory) == files
@@ -146,9 +151,12 @@ def test_the_unit_is_enabled_and_does_not_replace_that_of_another_node(files, tm
 @pytest.mark.process
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
 def test_systemd_accepts_the_unit(tmp_path):
-    systemd.install(NodeFiles.locate(tmp_path / "100% of $it"), tmp_path)
-    done = subprocess.run(["systemd-analyze", "verify", str(tmp_path / systemd.UNIT)], capture_output=True, text=True)
-    assert done.returncode == 0 and systemd.UNIT not in done.stderr, done.stderr
+    systemd.install(NodeFiles.locate(tmp_path / "100% of $it"), tmp_path, FleetConfig(directory=str(tmp_path / "100% of $it")))
+    own_user = systemd.runner_unit_text(NodeFiles.locate(tmp_path / "data"), FleetConfig(directory="/var/lib/loggos-fleet"), 0)
+    (tmp_path / "loggos-own.service").write_text(own_user)
+    units = [systemd.UNIT, systemd.RUNNER_UNIT, "loggos-own.service"]
+    done = subprocess.run(["systemd-analyze", "verify", *(tmp_path / unit for unit in units)], capture_output=True, text=True)
+    assert done.returncode == 0 and not any(unit in done.stderr for unit in units), done.stderr
 
 
 def test_a_restore_onto_a_node_that_did_not_start_from_that_backup_fails(files, machine, tmp_path):

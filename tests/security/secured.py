@@ -43,7 +43,18 @@ class SecuredCluster:
 
 @contextmanager
 def secured_cluster(data: Path, nodes: int = 1) -> Iterator[SecuredCluster]:
-    words = ["up", "--secure", "--json", "--nodes", str(nodes), "--data", str(data), "--base-port", str(reserved_base(nodes))]
+    words = [
+        "up",
+        "--secure",
+        "--no-fleet",
+        "--json",
+        "--nodes",
+        str(nodes),
+        "--data",
+        str(data),
+        "--base-port",
+        str(reserved_base(nodes)),
+    ]
     with subprocess.Popen([*LOGGOS, *words], stdout=subprocess.PIPE, env=environment()) as process:
         try:
             yield SecuredCluster(json.loads(process.stdout.readline()), data)

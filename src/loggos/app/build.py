@@ -18,7 +18,7 @@ from loggos.app.connection_limits import ConnectionLimits
 from loggos.app.erasure.service import ErasureService
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.app.saved_members_store import record_store
-from loggos.app.services.base import DataService, NodeService, ServiceContext
+from loggos.app.services.base import DATA_PROCESS, ChildService, NodeService, ServiceContext
 from loggos.app.services.coordination import CoordinationNodeService
 from loggos.app.services.drain import PlacementService
 from loggos.app.services.membership import MembershipService
@@ -51,7 +51,7 @@ class Components:
     machine: type[CoordinationStateMachine] = CoordinationStateMachine
     service: type[CoordinationService] = CoordinationService
     listener: type[ZooKeeperServer] = ZooKeeperServer
-    services: tuple[type[DataService], ...] = SERVICES
+    services: tuple[type[ChildService], ...] = SERVICES
     records: Callable[[NodeConfig], RecordStore | None] = record_store  # where a node keeps the record of its cluster
 
 
@@ -90,26 +90,27 @@ class Node:
             self.member.client_addresses,
             self.member.mesh.is_process_down,
             self.access,
-            lambda: self.crash_loop,
+            lambda: self.crash_loops.get(DATA_PROCESS, ""),
         )
         self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
         self.coordination.follow(self.member.roster)
-        data_services = [kind(context) for kind in components.services]
+        optional = [kind(context) for kind in components.services]
         members = MembersNodeService(context)
         self.security = SecurityNodeService(context, security, fatal)
-        self.services: list[NodeService] = [self.coordination, members, *data_services, self.membership, self.security]
+        self.services: list[NodeService] = [self.coordination, members, *optional, self.membership, self.security]
         self.backups = BackupsNodeService(context)
         self.services.append(self.backups)
-        self.placement = PlacementService(context, data_services)
+        self.placement = PlacementService(context, optional)
         self.services.append(self.placement)
-        served = [service for service in data_services if service.NAME in config.services]
-        self.erasure = ErasureService(context, self.backups.machine, has_data_process=bool(served))
+        self.served = served = [service for service in optional if service.NAME in config.services]
+        has_data_process = any(service.PROCESS == DATA_PROCESS for service in served)
+        self.erasure = ErasureService(context, self.backups.machine, has_data_process=has_data_process)
         self.services.append(self.erasure)
         if served:
-            # Imported late, so that a node without a data process starts faster.
-            from loggos.app.data_process_supervisor import DataProcessService
+            # Imported late, so that a node without child processes starts faster.
+            from loggos.app.child_supervisor import ChildrenService
 
-            self.services.append(DataProcessService(context, served, members))
+            self.services.append(ChildrenService(context, served, members))
 
     async def start(self) -> None:
         """Start the node, and return once clients can connect. A leader may not be known yet.
@@ -172,9 +173,9 @@ class Node:
         return self.is_serving and all(service.is_serving for service in self.services)
 
     @property
-    def crash_loop(self) -> str:
-        """Why the child process that serves streams and files keeps exiting, or "" if it does not."""
-        return "".join([service.crash_loop for service in self.services])
+    def crash_loops(self) -> dict[str, str]:
+        """Why each child process that keeps exiting does so, by kind."""
+        return {kind: why for service in self.services for kind, why in service.crash_loops.items()}
 
     @property
     def refuses_writes(self) -> str:

@@ -8,6 +8,8 @@ import msgspec
 
 from loggos.files.blocks import placement
 from loggos.files.blocks.table_rows import AdminState, Block, DataNodes
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.table_rows import TaskState
 from loggos.node.registrations.state_machine import Drain
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import Topics
@@ -23,7 +25,7 @@ class DrainProgress(msgspec.Struct, kw_only=True):
     """A report on how far a node is from having moved all its partitions and blocks to other nodes (its drain).
 
     - `is_down`: its broker and block store are not running.
-    - `partitions`, `leaderships`, `blocks`, `block_bytes`: what it still has to hand over.
+    - `partitions`, `leaderships`, `blocks`, `block_bytes`, `tasks`: what it still has to hand over.
     - `held_blocks`, `held_bytes`: all blocks that it stores, including those of which other nodes have enough replicas.
     - `blockers`: what holds the drain up and what to do, or nothing if it only needs time.
     - `lost_…` and `under_replicated_…`: the effect of removing the node at once. `lost_partitions` names the first few.
@@ -37,6 +39,7 @@ class DrainProgress(msgspec.Struct, kw_only=True):
     leaderships: int = 0
     blocks: int = 0
     block_bytes: int = 0
+    tasks: int = 0
     held_blocks: int = 0
     held_bytes: int = 0
     blockers: tuple[str, ...] = ()
@@ -76,8 +79,8 @@ class DrainSurvey:
         accepts_blocks = is_draining and store is not None and store.mode is not AdminState.DECOMMISSION
         if accepts_blocks:
             self._block("mode", f"the block store of node {self._node} is not being decommissioned: drain the node again")
-        is_empty = not progress.partitions and not progress.blocks and not accepts_blocks
-        is_dispensable = progress.is_down and (self._drain.accepts_loss or not self._is_needed)
+        is_empty = not progress.partitions and not progress.blocks and not progress.tasks and not accepts_blocks
+        is_dispensable = progress.is_down and not progress.tasks and (self._drain.accepts_loss or not self._is_needed)
         progress.is_draining = is_draining
         progress.can_remove = is_draining and not self.refusal and (is_empty or is_dispensable)
         progress.blockers = tuple(self._blockers.values())[:LISTED_MAX]
@@ -114,6 +117,17 @@ class DrainSurvey:
             problem = f"node {self._node} had the last copy of {what}, which is damaged or gone"
             self._refuse("last", f"{problem}: delete that data, or use --accept-loss")
         return False
+
+    def add_tasks(self, fleet: FleetStateMachine) -> None:
+        """Count the node's tasks. Those without a live agent are replaced anyway, and those on every node never move."""
+        node = fleet.nodes.get(self._node)
+        if node is None or not node.is_live:
+            return
+        moving = {task.id for task in fleet.tasks_on(self._node) if not fleet.spec_of(task).is_on_every_node}
+        self._progress.tasks = len(moving)
+        for task in fleet.tasks_in(TaskState.PENDING):
+            if task.replaces in moving and task.reason:
+                self._block(f"task {task.workload}", f"{task.workload} has no other node: see `loggos fleet why {task.workload}`")
 
     # --- partitions -------------------------------------------------------------------------------------------------------------
 

@@ -6,7 +6,7 @@ import socket
 from typing import Final
 
 PORTS_PER_NODE: Final = 10
-ZOOKEEPER, KAFKA, WEBHDFS, CONSOLE, PEER, DATA = range(6)  # the offsets from a node's first port
+ZOOKEEPER, KAFKA, WEBHDFS, CONSOLE, PEER, DATA, FLEET, PROXY = range(8)  # the offsets from a node's first port
 
 
 def try_listening(host: str, port: int) -> None:

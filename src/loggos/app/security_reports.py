@@ -1,6 +1,6 @@
 """Lets one node ask every process of the cluster to catch up with the log, and to report the state of its security.
 
-The messages travel beside the log, on the connections between nodes, and reach both processes of a node. They serve three
+The messages travel beside the log, on the connections between nodes, and reach all processes of a node. They serve three
 purposes: a changed grant works everywhere when its command returns, `loggos secure status` sees all clients, and a CA's key
 reaches the other nodes without being written to the log.
 """
@@ -27,9 +27,8 @@ from loggos.security.state_machine import USERS
 logger = logging.getLogger(__name__)
 
 CONTROL: Final = "control"
-DATA: Final = "data"
 CLIENTS_REPORTED_MAX: Final = 100  # per process, those with the most connections
-ProcessId = tuple[int, str]  # a node, and CONTROL or DATA
+ProcessId = tuple[int, str]  # a node, and CONTROL or the kind of a child process
 
 
 class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
@@ -74,7 +73,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
 class SecurityReports(BaseLogListener):
     """Asks the cluster's processes for their security status, such as their trusted CAs, and answers such requests itself.
 
-    `process` says whether it runs in a node's main process (CONTROL) or in its child process for bulk data (DATA).
+    `process` is CONTROL in a node's main process, and otherwise the kind of the child process.
     """
 
     def __init__(self, log: Log, process: str, security: ProcessSecurity, entropy: Entropy) -> None:

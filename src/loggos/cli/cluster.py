@@ -22,7 +22,7 @@ def up(
     data: Annotated[str | None, Option(metavar="DIR", help="Data directory [default: ./loggos-data]")] = None,
     base_port: Annotated[
         int | None,
-        Option(metavar="PORT", help="First port. Node i uses six ports from PORT + 10·(i-1) [default: standard ports]"),
+        Option(metavar="PORT", help="First port. Node i uses eight ports from PORT + 10·(i-1) [default: standard ports]"),
     ] = None,
     ephemeral: Annotated[bool, Option(help="Use a temporary directory, inside --data if given, and delete it at exit")] = False,
     restart: Annotated[bool, Option(help="Restart a node when it dies")] = False,
@@ -33,6 +33,7 @@ def up(
         list[str] | None, Option(metavar="NETWORK", help="Accept the WebHDFS user.name of clients in this network; repeatable")
     ] = None,
     secure: Annotated[bool, Option(help="Require TLS and a user, and write the administrator's profile into DIR")] = False,
+    fleet: Annotated[bool, Option(help="Run services and tasks; they end with this command")] = True,
     as_json: JsonOption = False,
 ) -> None:
     """Start a cluster on this machine.
@@ -48,7 +49,16 @@ def up(
         raise ConfigError("--data is empty: name a directory")
     directory = Path(data) if data else None if ephemeral else Path("loggos-data")
     options = UpOptions(
-        nodes, directory, ephemeral, base_port, as_json, restart, advertise=advertise, trust=tuple(trust or ()), secure=secure
+        nodes,
+        directory,
+        ephemeral,
+        base_port,
+        as_json,
+        restart,
+        advertise=advertise,
+        trust=tuple(trust or ()),
+        secure=secure,
+        fleet=fleet,
     )
 
     def announce(description: dict[str, Any]) -> None:

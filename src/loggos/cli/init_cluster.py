@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import stat
 import sys
 import time
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from typing import Final, NoReturn
 from msgspec.structs import replace
 
 from loggos.app.saved_members_store import SecretsRecordStore
+from loggos.app.services.fleet import fleet_section
 from loggos.base.errors import ConfigError
 from loggos.cli import systemd
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
@@ -196,6 +198,7 @@ def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> i
 
     Replacing the process removes the join token from its arguments and its environment, where `ps` would show it.
     """
+    config = _leave_runner_to_systemd(files, config, start)
     lines = [f"This machine is node {config.id} of cluster {config.cluster!r}, at {config.address}."]
     if start.has_unit:
         lines.append(_install(files, config, start))
@@ -205,9 +208,29 @@ def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> i
     return ExitCode.OK
 
 
+def _leave_runner_to_systemd(files: NodeFiles, config: NodeConfig, start: StartOptions) -> NodeConfig:
+    """If the node gets a unit, configure it for a runner that has one too. Return the configuration."""
+    if not start.has_unit or "fleet" not in config.services or (fleet := fleet_section(config)).runner == "external":
+        return config
+    from loggos.fleet.runner.client import shut_down_runner
+
+    shut_down_runner(fleet.directory)  # that of a node that ran in the foreground
+    table = read(files.config)
+    directory = str(systemd.STATE_DIRECTORIES / "loggos-fleet") if start.units is None else fleet.directory
+    table["fleet"] = {"directory": directory, **table["fleet"], "runner": "external"}
+    files.write_config(table)
+    return validated(table, files)
+
+
 def _install(files: NodeFiles, config: NodeConfig, start: StartOptions) -> str:
     """Write the node's systemd unit, start it if that was requested, and return a line for the operator."""
-    path = systemd.install(files, start.units)
+    fleet = fleet_section(config) if "fleet" in config.services else None
+    path = systemd.install(files, start.units, fleet)
+    if fleet is not None and systemd.has_own_user(fleet, os.geteuid()):
+        for program in (Path(sys.executable), Path(sys.executable).resolve(), Path(__file__)):
+            if closed := next((each for each in program.parents if not each.stat().st_mode & stat.S_IXOTH), None):
+                warn(f"no task can run, because the runner's user may not enter {closed}: install Loggos elsewhere, such as /opt")
+                break
     if not start.install:
         return f"Wrote and enabled {path}. The node runs once systemd starts that unit."
     consoles = (as_seen_locally(config).console_address,)
@@ -231,6 +254,7 @@ def _describe(files: NodeFiles, config: NodeConfig) -> dict[str, object]:
 
 def start_founder(files: NodeFiles, config: NodeConfig, start: StartOptions) -> int:
     """Start a cluster's first node, write the administrator's profile, and print join commands. Return the exit code."""
+    config = _leave_runner_to_systemd(files, config, start)
     local = as_seen_locally(config)
     with _child_node(config, quiet=start.has_unit) as child:
         profile = ensure_admin_profile([local], files.admin_profile)

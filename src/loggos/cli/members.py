@@ -21,6 +21,7 @@ from loggos.cli.members_client import (
     describe_loss,
     describe_remaining,
     find_member,
+    is_empty,
     join_command,
     member_id,
     refresh_profile,
@@ -163,7 +164,7 @@ def drain(
     cluster: ClusterOption = DEFAULT_CLUSTER,
     as_json: JsonOption = False,
 ) -> None:
-    """Move a node's partitions and blocks to the other nodes.
+    """Move a node's partitions, blocks and tasks to the other nodes.
 
     The node stays a member, and keeps voting and serving clients. The drain continues if this command is interrupted.
 
@@ -178,7 +179,7 @@ def drain(
         api.call("members/cancel-drain", **member_id(member))
     else:
         call_repeatable(api, "members/drain", **member_id(member), reduce_replication=reduce_replication)
-    progress = wait_for_drain(api, member, lambda each: cancel or not wait or each["partitions"] == each["blocks"] == 0)
+    progress = wait_for_drain(api, member, lambda each: cancel or not wait or is_empty(each))
     state = "draining" if progress["is_draining"] else "not draining"
     data = describe_remaining(progress) if progress["is_draining"] else describe_held(progress)
     print(json.dumps(progress) if as_json else f"Node {node} is {state}, and holds {data}.")

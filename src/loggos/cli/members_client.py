@@ -103,8 +103,14 @@ def describe_held(progress: Progress) -> str:
 
 
 def describe_remaining(progress: Progress) -> str:
-    """Return the number of partitions and blocks that a node still has to hand over, in words."""
-    return f"{progress['partitions']} partitions and {progress['blocks']} blocks ({progress['block_bytes'] / 1e6:.0f} MB)"
+    """Return the number of partitions, blocks and tasks that a node still has to hand over, in words."""
+    tasks = f"{progress['tasks']} tasks, " if progress.get("tasks") else ""
+    return f"{tasks}{progress['partitions']} partitions and {progress['blocks']} blocks ({progress['block_bytes'] / 1e6:.0f} MB)"
+
+
+def is_empty(progress: Progress) -> bool:
+    """Return whether a node has nothing left to hand over."""
+    return not (progress["partitions"] or progress["blocks"] or progress.get("tasks"))
 
 
 def describe_loss(progress: Progress) -> str:

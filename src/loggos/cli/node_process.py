@@ -12,14 +12,14 @@ import asyncio
 import json
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from loggos.app.build import Components, Node
 from loggos.app.connection_limits import ConnectionLimits, connection_limits, descriptors_for_all
 from loggos.app.saved_members_store import record_store
-from loggos.app.services.registry import load_services
+from loggos.app.services.registry import child_kinds, load_services
 from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS, VOTERS_MAX
 from loggos.cli.exit_codes import ExitCode
@@ -84,7 +84,7 @@ class NodeProcess:
         components: Components | None,
         lifeline: int | None = None,
         make_env: MakeEnvironment = HostEnvironment,
-        preforked: PreforkedProcess | None = None,
+        preforked: Sequence[PreforkedProcess] = (),
     ) -> None:
         self.config = config
         self.reporter = reporter
@@ -97,7 +97,7 @@ class NodeProcess:
         self.exit_code: int = EXIT_OK
         self._stop = asyncio.Event()
         self._env: HostEnvironment | None = None
-        self._is_crash_looping = False
+        self._crash_loops: dict[str, str] = {}
 
     async def main(self) -> int:
         """Start the node, run it until it is asked to stop, and return the exit code."""
@@ -108,7 +108,7 @@ class NodeProcess:
             loop.add_reader(self._lifeline, self._on_parent_exit, loop, self._lifeline)
         make_data_directory(Path(self.config.data))
         self._env = self._make_env(self.config.data, lambda name, error: self.fatal(error))
-        self._env.host_children.preforked = self._preforked
+        self._env.host_children.preforked = list(self._preforked)
         await check_data_directory(self.config, self._env.disk, record_store(self.config))  # before node.log is written
         limits = self._connection_limits()
         node = Node(self.config, self._env, self.log, self.fatal, self._components or Components(), limits)
@@ -176,11 +176,12 @@ class NodeProcess:
             await asyncio.sleep(DISK_SPACE_CHECK_MS / 1000)
 
     def _report_crash_loop(self, node: Node) -> None:
-        """Warn the parent process, once per crash loop, if the child process that serves streams and files keeps crashing."""
-        reason = node.crash_loop
-        if reason and not self._is_crash_looping:
-            self.reporter.send({"warning": f"its data process is in a crash loop: {reason}"})
-        self._is_crash_looping = bool(reason)
+        """Warn the parent process, once per crash loop, if a child process keeps crashing."""
+        known = self._crash_loops
+        self._crash_loops = node.crash_loops
+        for kind, reason in self._crash_loops.items():
+            if kind not in known:
+                self.reporter.send({"warning": f"its {kind} process is in a crash loop: {reason}"})
 
     def _fail_start(self, reason: str, exit_code: int) -> None:
         self.log("cannot start", why=reason)
@@ -216,15 +217,15 @@ def make_data_directory(path: Path) -> None:
         raise ConfigError(f"cannot create the data directory {path}: {error.strerror}: choose another") from None
 
 
-def prefork_data_process(config: NodeConfig) -> PreforkedProcess | None:
-    """Fork the child that will serve streams and files, before this process has threads. Return None if neither is enabled."""
+def prefork_children(config: NodeConfig) -> list[PreforkedProcess]:
+    """Fork the data process and the agent, if the node has them, before this process has threads."""
     if not config.services:
-        return None
-    from loggos.app.data_process import KIND
+        return []
     from loggos.host.prefork import prefork
 
     load_services(config.services)
-    return prefork(os.path.abspath(os.path.join(config.data, KIND)))
+    children = [prefork(os.path.abspath(os.path.join(config.data, kind))) for kind in child_kinds(config.services)]
+    return [child for child in children if child is not None]
 
 
 def run_node(
@@ -250,7 +251,7 @@ def run_node(
 
     try:
         check_ports_free(config)  # before the node creates a file or joins its cluster
-        preforked = prefork_data_process(config) if make_env is HostEnvironment else None
+        preforked = prefork_children(config) if make_env is HostEnvironment else []
         return run(main)
     except LoggosError as error:
         reporter.report_failure(str(error), exit_code_of(error))

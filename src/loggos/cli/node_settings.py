@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from loggos.app.ports import CONSOLE, DATA, KAFKA, PEER, WEBHDFS, ZOOKEEPER
+from loggos.app.ports import CONSOLE, DATA, FLEET, KAFKA, PEER, PROXY, WEBHDFS, ZOOKEEPER
 from loggos.app.services.registry import sections
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
@@ -17,7 +17,7 @@ from loggos.cli.node_files import NodeFiles
 from loggos.node.config import NodeConfig, from_dict, is_host, parse_address, parse_ip
 
 STANDARD_PEER_PORT: Final = 2185
-_BLOCKS: Final = DATA + 1
+_BLOCKS: Final = PROXY + 1
 # The standard number of each port, and its offset from --base-port. No port is left to chance, so that a firewall can list them.
 _PORTS: Final = {
     ("ports", "zookeeper"): (2181, ZOOKEEPER),
@@ -26,6 +26,8 @@ _PORTS: Final = {
     ("streams", "replica_port"): (2186, DATA),
     ("files", "port"): (9870, WEBHDFS),
     ("files", "block_port"): (2187, _BLOCKS),
+    ("fleet", "port"): (2188, FLEET),
+    ("fleet", "proxy_port"): (8000, PROXY),
 }
 _LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 Table = dict[str, Any]
@@ -55,7 +57,7 @@ class MachineOptions:
 
 
 def first_settings(files: NodeFiles, cluster: str, node: int, options: MachineOptions, detect: Callable[[], str]) -> Table:
-    """Return the initial configuration of a secured node that serves Kafka and WebHDFS, as a TOML table.
+    """Return the initial configuration of a secured node that serves Kafka, WebHDFS and the fleet, as a TOML table.
 
     `options` are the command-line flags. `detect` is called to find the machine's address if no flag gives one.
     """
@@ -65,6 +67,7 @@ def first_settings(files: NodeFiles, cluster: str, node: int, options: MachineOp
         "address": join_address(options.advertise or detect(), STANDARD_PEER_PORT),
         "data": str(files.data),
         "security": {"mode": "enforced", "secrets": str(files.secrets)},
+        "fleet": {"hidden": [str(files.directory)]},
     }
     for (section, key), (port, _) in _PORTS.items():
         table.setdefault(section, {})[key] = port

@@ -1,8 +1,8 @@
 """Assigns the ports of a local cluster, and checks that a node's ports are free.
 
-With base port P, node i uses P + 10·(i−1) + {0 ZooKeeper, 1 Kafka, 2 WebHDFS, 3 console, 4 peer, 5 replication}. Without a base
-port, node 1 uses the standard ports (2181, 8080). If a ZooKeeper port is in use, the whole cluster moves to another range. If any
-other port is in use, only that port moves. Every move is announced.
+With base port P, node i uses P + 10·(i−1) + {0 ZooKeeper, 1 Kafka, 2 WebHDFS, 3 console, 4 peer, 5 replication,
+6 fleet, 7 proxy}. Without a base port, node 1 uses the standard ports (2181, 8080). If a ZooKeeper port is in use, the whole
+cluster moves to another range. If any other port is in use, only that port moves. Every move is announced.
 
 Every node, however it is configured, calls `check_ports_free` before it changes anything.
 """
@@ -18,13 +18,14 @@ from collections.abc import Callable, Container, Sequence
 from msgspec.structs import astuple, replace
 
 from loggos.app.ports import CONSOLE, PEER, PORTS_PER_NODE, ZOOKEEPER, is_free, try_listening
-from loggos.app.services.registry import service_ports
+from loggos.app.services.registry import child_kinds, service_ports
 from loggos.base.errors import ConfigError
 from loggos.base.limits import PROCESS_STOP_MS
 from loggos.node.config import NodeConfig, Ports
 
 STANDARD = Ports(zookeeper=2181, console=8080, peer=2185)
-SERVICE_PORT_NAMES = {("streams", "port"): "Kafka", ("files", "port"): "WebHDFS"}
+SERVICE_PORT_NAMES = {("streams", "port"): "Kafka", ("files", "port"): "WebHDFS", ("fleet", "port"): "fleet"}
+PROXY_PORT = ("fleet", "proxy_port")  # a task listens on it, which outlives a restart of its node
 RELEASE_WAIT_S = 2 * PROCESS_STOP_MS / 1000  # time for the data process of a node that was just killed to exit
 RELEASE_POLL_S = 0.05
 
@@ -59,17 +60,17 @@ def check_ports_free(config: NodeConfig) -> None:
 
 
 def _service_ports_to_check(config: NodeConfig) -> list[tuple[str, int]]:
-    """Return the name and number of each port of streams and files, which must be free before the node starts.
+    """Return the name and number of each port of the child processes, which must be free before the node starts.
 
-    The list is empty if the child process that served them in the node's previous run still holds them. That process may hang;
+    The list is empty if a child process that served them in the node's previous run still holds them. That process may hang;
     its successor kills it, so its ports must not keep the node from starting.
     """
-    ports = service_ports(config.services)
-    directory = os.path.join(config.data, "data")
-    if os.path.isdir(directory) and not all(is_free(config.host, port) for port in ports.values()):
+    ports = {key: port for key, port in service_ports(config.services).items() if key != PROXY_PORT}
+    directories = [os.path.join(config.data, kind) for kind in child_kinds(config.services)]
+    if any(map(os.path.isdir, directories)) and not all(is_free(config.host, port) for port in ports.values()):
         from loggos.host.child import lock_holders  # imported here, so that a normal start does not load psutil
 
-        if lock_holders(directory):
+        if any(map(lock_holders, directories)):
             return []
         await_release(config.host, list(ports.values()))
     return [(port_name(*key), port) for key, port in ports.items()]
@@ -88,13 +89,14 @@ def await_release(host: str, ports: Sequence[int]) -> None:
 
 
 def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str], None]) -> list[NodeConfig]:
-    """Return the node configurations, with each busy port of streams or files replaced. `notify` gets a message for each."""
+    """Return the node configurations, with each busy port of a service replaced. `notify` gets a message for each."""
     reserved = {port for config in configs for port in (*astuple(config.ports), *service_ports(config.services).values())}
     last = max(config.ports.zookeeper for config in configs) + PORTS_PER_NODE - 1
     moved = []
     for config in configs:
         services = {name: dict(section) for name, section in config.services.items()}
-        defaults = service_ports({name: {} for name in services}) if config.ports.zookeeper == STANDARD.zookeeper else {}
+        defaults = service_ports({name: {} for name in services if name != "fleet"})
+        defaults = defaults if config.ports.zookeeper == STANDARD.zookeeper else {}
         for (section, key), wanted in service_ports(services).items():
             port = wanted
             if not is_free(config.host, wanted):

@@ -30,7 +30,7 @@ ListenOption = Annotated[
     str, Option("--listen", metavar="ADDRESS", help="Address to listen on, such as 0.0.0.0 behind NAT [default: the advertised]")
 ]
 BasePortOption = Annotated[
-    int | None, Option("--base-port", metavar="PORT", help="First of the node's seven ports [default: standard ports]")
+    int | None, Option("--base-port", metavar="PORT", help="First of the node's nine ports [default: standard ports]")
 ]
 ZoneOption = Annotated[str | None, Option("--zone", metavar="NAME", help="Failure domain; replicas are spread over zones")]
 InstallOption = Annotated[bool, Option("--install", help="Run the node as a systemd service instead of in the foreground")]

@@ -100,7 +100,7 @@ def node_status(address: str, timeout_s: float) -> dict[str, Any]:
         entry["crash_looping"] = True
     settings = node_configuration(address, timeout_s)
     document = _read_console(address, settings, timeout_s, "/status")
-    entry |= {key: document[key] for key in ("node", "processes", "crash_looping") if document.get(key)}
+    entry |= {key: document[key] for key in ("node", "processes", "crash_looping", "crash_loops") if document.get(key)}
     entry["services"] = _services(entry, settings, document, timeout_s)
     return entry
 
@@ -108,7 +108,7 @@ def node_status(address: str, timeout_s: float) -> dict[str, Any]:
 def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
     """Return the address and health of each service of a node that responds."""
     found = {"zookeeper": (entry["address"], READ_ONLY if "writes_refused" in entry else OK)}
-    own: dict[str, Any] = next((each for each in document.get("parts", ()) if each["node"] == document.get("node")), {})
+    own = _own_registration(document, "data")
     addresses = {name: settings[name] for name in _CLIENT_PROTOCOLS if name in settings} | own.get("addresses", {})
     state = own.get("state", "live")
     is_down = entry.get("crash_looping") or state == "fenced"
@@ -125,7 +125,27 @@ def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[st
     if "peer" in document:
         found["peer"] = document["peer"], OK  # the node has a leader, so its peer protocol works
     found |= {name: (addresses[name], process_health) for name in _INTERNAL_SERVICES if name in addresses}
-    return {name: {"address": address, "health": health} for name, (address, health) in found.items()}
+    services = {name: {"address": address, "health": health} for name, (address, health) in found.items()}
+    return services | ({"fleet": _fleet_service(settings["fleet"], document, timeout_s)} if "fleet" in settings else {})
+
+
+def _own_registration(document: dict[str, Any], kind: str) -> dict[str, Any]:
+    registrations = [each for each in document.get("parts", ()) if each["node"] == document.get("node")]
+    return next((each for each in registrations if each.get("kind", "data") == kind), {})
+
+
+def _fleet_service(configured: str, document: dict[str, Any], timeout_s: float) -> dict[str, str]:
+    """Return the address and health of a node's agent, and how its runner enforces limits if the console says so."""
+    own = _own_registration(document, "agent")
+    fleet = document.get("fleet", {})
+    address = own.get("addresses", {}).get("fleet", configured)
+    if "agent" in document.get("crash_loops", ()) or own.get("state") == "fenced":
+        health = DOWN
+    elif fleet.get("waits_for"):
+        health = f"waits for {fleet['waits_for']}"
+    else:
+        health = OK if not address.endswith(":0") and probe(address, HTTP, timeout_s) is None else UNREACHABLE
+    return {"address": address, "health": health, **({"limits": fleet["limits"]} if fleet.get("limits") else {})}
 
 
 def exit_code(nodes: list[dict[str, Any]]) -> int:

@@ -1,4 +1,7 @@
-"""Writes, enables and starts the systemd unit that runs a node, for `--install`."""
+"""Writes, enables and starts the systemd unit that runs a node, for `--install`.
+
+The fleet's runner has a unit of its own, so that restarting the node restarts no task. The node's unit pulls it in.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +17,11 @@ from typing import Final
 from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.node_files import NodeFiles
+from loggos.fleet.config import FleetConfig
 
 UNIT: Final = "loggos.service"
+RUNNER_UNIT: Final = "loggos-runner.service"
+STATE_DIRECTORIES: Final = Path("/var/lib")  # only here can systemd give a directory to a user that it creates
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 _TARGET: Final = "multi-user.target"
 _SYSTEMCTL_TIMEOUT_S: Final = 120  # above systemd's 90 s for stopping a unit
@@ -26,8 +32,8 @@ _TEMPLATE: Final = """\
 # Written by `loggos init` or `loggos join`. Put your own settings into `systemctl edit loggos`.
 [Unit]
 Description=Loggos node
-After=network-online.target
-Wants=network-online.target
+After=network-online.target{runner}
+Wants=network-online.target{runner}
 RequiresMountsFor={data} {directory}
 StartLimitIntervalSec=0
 
@@ -48,9 +54,46 @@ ReadWritePaths={directory} {optional_data}
 [Install]
 WantedBy={target}
 """
+_RUNNER_TEMPLATE: Final = """\
+# Written by `loggos init` or `loggos join`. Stopping this unit kills the node's tasks: run `loggos members drain` first.
+[Unit]
+Description=Loggos runner, the parent of the node's tasks
+RequiresMountsFor={directory}
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={python} -P -m loggos runner --directory {arguments} --ports {ports}
+{user}
+Delegate=yes
+OOMPolicy=continue
+Restart=always
+RestartSec=1
+KillMode=mixed
+LimitNOFILE=65536
+TasksMax=infinity
+NoNewPrivileges=yes
+"""
 
 
-def unit_text(files: NodeFiles, user: int, python: str = sys.executable) -> str:
+def has_own_user(fleet: FleetConfig, user: int) -> bool:
+    """Return whether the runner of a node that runs as `user` gets a user of its own. Only root could still reach that runner."""
+    return user == 0 and Path(fleet.directory).parent == STATE_DIRECTORIES
+
+
+def runner_unit_text(files: NodeFiles, fleet: FleetConfig, user: int, python: str = sys.executable) -> str:
+    """Return the unit of the runner in `fleet.directory`, for a node that runs as the user with this id."""
+    own_user = f"DynamicUser=yes\nUser=loggos-runner\nStateDirectory={_quoted(Path(fleet.directory).name)}"
+    paths = dict.fromkeys([fleet.directory, str(files.data), str(files.directory), *fleet.hidden])
+    return _RUNNER_TEMPLATE.format(
+        python=_quoted(python),
+        directory=_quoted(fleet.directory),
+        arguments=" --hide ".join([_quoted(path.replace("$", "$$")) for path in paths]),
+        ports="{}-{}".format(*fleet.task_ports),
+        user=own_user if has_own_user(fleet, user) else f"User={user}",
+    )
+
+
+def unit_text(files: NodeFiles, user: int, python: str = sys.executable, *, has_runner: bool = False) -> str:
     """Return the unit that runs the node with this Python interpreter, as the user with this id."""
     return _TEMPLATE.format(
         python=_quoted(python),
@@ -59,6 +102,7 @@ def unit_text(files: NodeFiles, user: int, python: str = sys.executable) -> str:
         optional_data=_quoted(f"-{files.data}"),
         directory=_quoted(str(files.directory)),
         user=user,
+        runner=f" {RUNNER_UNIT}" if has_runner else "",
         target=_TARGET,
     )
 
@@ -95,13 +139,18 @@ def _is_systemd_running() -> bool:
     return shutil.which("systemctl") is not None and "Version=" in _systemctl("show", "--property=Version").stdout
 
 
-def install(files: NodeFiles, units: Path | None) -> Path:
-    """Write the unit to `units` or else to systemd's own directory, enable it there, and return its path. Raises ConfigError."""
+def install(files: NodeFiles, units: Path | None, fleet: FleetConfig | None = None) -> Path:
+    """Write the unit to `units` or else to systemd's own directory, enable it there, and return its path. Raises ConfigError.
+
+    With `fleet`, the runner's unit is written too.
+    """
     path = (units or SYSTEM_UNITS) / UNIT
     link = path.parent / f"{_TARGET}.wants" / UNIT  # what `systemctl enable` creates
     try:
         link.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(unit_text(files, os.geteuid()), "utf-8")
+        path.write_text(unit_text(files, os.geteuid(), has_runner=fleet is not None), "utf-8")
+        if fleet is not None:
+            path.with_name(RUNNER_UNIT).write_text(runner_unit_text(files, fleet, os.geteuid()), "utf-8")
         link.unlink(missing_ok=True)
         link.symlink_to(Path("..") / UNIT)
     except OSError as error:

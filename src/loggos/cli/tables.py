@@ -45,6 +45,8 @@ def show_nodes(description: dict[str, Any]) -> None:
     print(f"data: {os.path.dirname(nodes[0]['data'])}")  # on its own line, so that no column width truncates it
     if serving and "webhdfs" in serving[0]:
         print(f"Kafka: {serving[0]['kafka']}; WebHDFS: {serving[0]['webhdfs']}")
+    if serving and "fleet" in serving[0]:
+        print(f"fleet API: {serving[0]['fleet']}; proxy, for services with a route: {serving[0]['proxy']}")
     if "profile" in description:
         print(f"connect as the administrator: export LOGGOS_PROFILE={shlex.quote(description['profile'])}", flush=True)
     else:
@@ -56,8 +58,13 @@ def _process_problems(node: dict[str, Any]) -> Iterator[str]:
         yield f"its data process is in a crash loop: {node['crash_loop']}"
     for name, process in node.get("processes", {}).items():
         if process["why"]:
-            state = "is in a crash loop" if node.get("crash_looping") else "last exited"
+            is_looping = name in node.get("crash_loops", ()) or (name == "data" and node.get("crash_looping"))
+            state = "is in a crash loop" if is_looping else "last exited"
             yield f"its {name} process {state}, after {process['starts']} starts: {process['why']}"
+
+
+def _health(service: dict[str, str]) -> str:
+    return escape_controls(f"{service['health']}, limits by {service['limits']}") if "limits" in service else service["health"]
 
 
 def show_status(nodes: Sequence[dict[str, Any]]) -> None:
@@ -69,7 +76,7 @@ def show_status(nodes: Sequence[dict[str, Any]]) -> None:
         rows.append((node["address"], "down" if "error" in node else str(node["mode"]), version, *metrics))
     show("nodes", ("address", "mode", "version", "zxid", "clients", "latency ms"), rows)
     services = [
-        (str(node.get("node", "?")), name, service["address"], service["health"])
+        (str(node.get("node", "?")), name, service["address"], _health(service))
         for node in nodes
         for name, service in node.get("services", {}).items()
     ]

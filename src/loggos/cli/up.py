@@ -8,6 +8,7 @@ its own files or disk is reported, and the others continue if they form a quorum
 only with --restart. SIGTERM, SIGINT and SIGHUP stop all nodes.
 
 If the parent is killed, the nodes stop by themselves: each reads a pipe, the lifeline, whose write end only the parent holds.
+The runners of the fleet outlive their nodes, so that a restart keeps the tasks, but they watch the parent too.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from loggos.app.services.files import FilesNodeService
 from loggos.app.services.registry import client_ports, load_services, local_sections
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import UP_START_TIMEOUT_FACTOR, UP_START_TIMEOUT_MS, UP_STOP_TIMEOUT_MS
+from loggos.cli.local_fleet import end_runner, local_fleet_section
 from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
 from loggos.cli.ports import assign_ports, with_free_service_ports
 from loggos.host.signals import stop_signals
@@ -55,8 +57,8 @@ class UpOptions:
     """The options of a local cluster.
 
     If `data` is None, the cluster uses a temporary directory that is removed at the end. With `ephemeral`, that directory is
-    inside `data`. `services` enables streams and files. `advertise` is the host at which remote clients reach this machine; with
-    it, the nodes listen on all interfaces.
+    inside `data`. `services` enables streams and files, and `fleet` an agent and a runner on each node.
+    `advertise` is the host at which remote clients reach this machine; with it, the nodes listen on all interfaces.
     """
 
     nodes: int = 3
@@ -72,6 +74,7 @@ class UpOptions:
     advertise: str = ""
     trust: tuple[str, ...] = ()  # networks from which WebHDFS accepts user.name
     secure: bool = False
+    fleet: bool = False
 
 
 @dataclass(slots=True)
@@ -136,10 +139,13 @@ class ChildNode:
 def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[NodeConfig]:
     """Return the configuration of each node of a local cluster."""
     voters = {str(i): f"{options.host}:{p.peer}" for i, p in enumerate(ports, 1)}
+    private = [*(data / f"node{number}" for number in voters), data / SECRETS, data / ADMIN_PROFILE]
 
     def config(number: int, own: Ports) -> NodeConfig:
         directory = str(data / f"node{number}")
         services = local_sections(own.zookeeper - ZOOKEEPER, advertised=options.advertise) if options.services else {}
+        if options.fleet:
+            services["fleet"] = local_fleet_section(data / f"runner{number}", own.zookeeper - ZOOKEEPER, len(ports), private)
         host = ALL_INTERFACES if options.advertise else options.host
         if options.trust:
             services["files"]["trusted"] = list(options.trust)
@@ -200,10 +206,7 @@ class ClusterSupervisor:
             from loggos.cli.local_security import create_secrets
 
             create_secrets([child.config for child in self.children])
-        if self.options.services:
-            import loggos.app.data_process  # noqa: F401  # - imported once, for all forked nodes
-
-            load_services(self.children[0].config.services)
+        load_services(self.children[0].config.services)  # imported once, for all forked nodes
         for child in self.children:
             self.fork(child)
 
@@ -244,6 +247,7 @@ class ClusterSupervisor:
         The last node to exit also removes the cluster's temporary directory.
         """
         if self._temporary is not None and select.select([self._lifeline], [], [], 0)[0]:
+            end_runner(child.config, is_removed=True)
             shutil.rmtree(child.config.data, ignore_errors=True)
             if self.options.secure:
                 shutil.rmtree(self.data / SECRETS, ignore_errors=True)
@@ -356,6 +360,8 @@ class ClusterSupervisor:
             "console": f"{scheme}://{config.address_of(config.ports.console)}",
             "data": config.data,
         }
+        if "fleet" in found:
+            found["proxy"] = f"http://{config.address_of(config.services['fleet']['proxy_port'])}"
         if "webhdfs" in found:
             found["webhdfs"] = f"{scheme}://{found['webhdfs']}"
         return found if child.is_serving else {**found, "error": child.error or "it does not serve yet"}
@@ -406,7 +412,7 @@ class ClusterSupervisor:
         return status
 
     def stop(self) -> None:
-        """Send SIGTERM to all nodes, and SIGKILL after UP_STOP_TIMEOUT_MS. Then remove the cluster's data if it is temporary."""
+        """Send SIGTERM to all nodes, and SIGKILL after UP_STOP_TIMEOUT_MS. Then end the tasks, and remove temporary data."""
         self.stopping = True
         for child in self.children:
             self._signal(child, signal.SIGTERM)
@@ -419,6 +425,8 @@ class ClusterSupervisor:
                 for child in self.children:
                     self._signal(child, signal.SIGKILL)
             time.sleep(0.01)
+        for child in self.children:
+            end_runner(child.config)
         os.close(self._lifeline)
         os.close(self._lifeline_writer)
         if self._temporary is not None:

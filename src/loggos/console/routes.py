@@ -40,6 +40,9 @@ def console_pages(node: Node) -> dict[str, Page]:
             return HttpResponse(TEXT, b"serving\n")
         return HttpResponse(TEXT, b"not serving\n", 503)
 
+    def child_health(kind: str, _: HttpRequest) -> HttpResponse:
+        return service_health(node.status(), node.is_serving, kind)
+
     def live(_: HttpRequest) -> HttpResponse:
         """Answer the liveness probe. It succeeds without a leader too, because a restart would only delay the election."""
         return HttpResponse(TEXT, b"alive\n")
@@ -57,7 +60,7 @@ def console_pages(node: Node) -> dict[str, Page]:
         "/status": _json(node.status),
         "/digest": _json(node.scrub),
         "/health": health,
-        **{f"/health/{name}": lambda _: service_health(node.status(), node.is_serving) for name in node.config.services},
+        **{f"/health/{each.NAME}": partial(child_health, each.PROCESS) for each in node.served},
         "/live": live,
         WHY: why,
         zookeeper_commands.COMMANDS_PATH: commands,

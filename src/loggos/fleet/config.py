@@ -6,6 +6,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+API: Final = "fleet"  # the protocol under which an agent publishes the address of its API
 BUILT_IN_LABELS: Final = ("node", "rack", "zone", "region")  # taken from the node's id and its [place]
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 NonNegative = Annotated[int, msgspec.Meta(ge=0)]
@@ -35,6 +36,8 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Only workloads that tolerate all of these run on this node."""
     task_ports: tuple[Port, Port] = (12_000, 19_999)
     """The first and the last port that tasks are given. Keep them below the ports of outgoing connections."""
+    hidden: tuple[str, ...] = ()
+    """Paths that tasks must not read besides the node's data and secrets, where Linux has Landlock."""
     owner_pid: NonNegative = 0
     """A runner that the agent starts ends its tasks and exits when this process does. `loggos up` sets it."""
 
@@ -47,7 +50,3 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for name in BUILT_IN_LABELS:
             if name in self.labels:
                 raise ValueError(f"fleet.labels has {name}, which comes from the node's id or [place]: remove it")
-
-    def directory_beside(self, data: str) -> str:
-        """Return the runner's directory for a node with the data directory `data`."""
-        return self.directory or f"{data.rstrip('/')}-fleet"

@@ -92,7 +92,7 @@ class HostProcessLauncher:
     def __init__(self, root: Path, spawner: Spawner) -> None:
         self._root = root
         self._spawner = spawner
-        self.preforked: PreforkedChild | None = None  # a child that is waiting for its program
+        self.preforked: list[PreforkedChild] = []  # the children that are waiting for their programs
         self._running: dict[HostChildProcess, None] = {}
 
     async def start(self, program: Program, arguments: bytes, directory: str) -> HostChildProcess:
@@ -106,9 +106,9 @@ class HostProcessLauncher:
             "path": os.environ.get("PYTHONPATH"),
         }
         request_line = json.dumps(request).encode() + b"\n"
-        preforked = self.preforked
-        self.preforked = None
-        if preforked is not None and preforked.directory == path:
+        preforked = next((each for each in self.preforked if each.directory == path), None)
+        if preforked is not None:
+            self.preforked.remove(preforked)
             await preforked.begin(request_line)
             return self._started(preforked, directory)
         process = await asyncio.create_subprocess_exec(

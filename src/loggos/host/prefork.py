@@ -1,4 +1,4 @@
-"""Forks a child before the node has a thread or an event loop, so that the process for streams and files starts at once.
+"""Forks a child before the node has a thread or an event loop, so that a child process starts at once.
 
 The child has everything imported already, and waits for a request that names its program. Later children are fresh interpreters
 (children.py). This needs pidfd, so it works only on Linux; elsewhere the first start is merely slower.

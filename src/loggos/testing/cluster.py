@@ -87,11 +87,13 @@ class Cluster:
     - `kafka`: the Kafka bootstrap servers, or "" if Kafka is not served.
     - `webhdfs`: each node's WebHDFS URL, or an empty list if WebHDFS is not served.
     - `profile`: the path of the administrator's profile, or "" if the cluster is not secured.
-    - `nodes`: each node's entry from `loggos up --json`.
+    - `nodes`: each node's entry from `loggos up --json`. With the fleet, it has the addresses "fleet" and "proxy".
     - `faults`: kills, pauses and partitions nodes.
     """
 
-    def __init__(self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False, secure: bool = False) -> None:
+    def __init__(
+        self, server: Server, nodes: int = 1, kafka: bool = False, files: bool = False, secure: bool = False, fleet: bool = False
+    ) -> None:
         """Internal: use `start_cluster` or a fixture to get a test cluster."""
         self._owner = os.getpid()
         self._server = server
@@ -100,7 +102,7 @@ class Cluster:
         self._answers = self._connection.makefile("r", encoding="utf-8")
         self._lock = threading.Lock()
         try:
-            description = self.send_command("start", nodes=nodes, services=kafka or files, secure=secure)
+            description = self.send_command("start", nodes=nodes, services=kafka or files or fleet, secure=secure, fleet=fleet)
         except BaseException:
             self.stop()
             raise
@@ -172,8 +174,12 @@ class Faults:
         self.any = False  # whether a fault was injected since the last `heal`
 
     def kill(self, *nodes: int) -> None:
-        """Kill nodes with SIGKILL. They keep everything that they have acknowledged."""
+        """Kill nodes with SIGKILL. They keep everything that they have acknowledged, and their tasks keep running."""
         self._do("kill", nodes)
+
+    def kill_host(self, *nodes: int) -> None:
+        """Kill nodes together with their runners and tasks, as if their machines had failed."""
+        self._do("kill_host", nodes)
 
     def pause(self, *nodes: int) -> None:
         """Pause nodes with SIGSTOP. Their connections stay open, but nothing is answered."""
@@ -217,10 +223,10 @@ def unload() -> None:
         _server = None
 
 
-def start_cluster(nodes: int = 1, kafka: bool = False, files: bool = False, secure: bool = False) -> Cluster:
+def start_cluster(nodes: int = 1, kafka: bool = False, files: bool = False, secure: bool = False, fleet: bool = False) -> Cluster:
     """Start a cluster on free ports of 127.0.0.1, and return once it serves: `with start_cluster(3) as cluster:`.
 
-    With `kafka` it also serves Kafka's protocol, and with `files` WebHDFS. With `secure` it requires TLS and a user. Raises
-    ClusterFailure if it does not start.
+    With `kafka` it also serves Kafka's protocol, and with `files` WebHDFS. With `secure` it requires TLS and a user. With
+    `fleet` it serves both, and runs services and tasks. Raises ClusterFailure if it does not start.
     """
-    return Cluster(preload(), nodes, kafka, files, secure)
+    return Cluster(preload(), nodes, kafka, files, secure, fleet)

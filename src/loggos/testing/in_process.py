@@ -7,10 +7,10 @@ the replicated log, so its code sees no difference. Killing or pausing the node 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from loggos.base.interfaces import Program
+from loggos.base.interfaces import ChildProcess, ProcessLauncher, Program
 from loggos.host.environment import HostEnvironment
 
 
@@ -37,14 +37,18 @@ class InProcessChild:
 class InProcessChildren:
     """Starts a test node's child programs as asyncio tasks instead of processes. It implements `interfaces.ProcessLauncher`.
 
-    `make_env(directory)` creates the object through which a child uses its disk, network and clock.
+    `make_env(directory)` creates the object through which a child uses its disk, network and clock. `others` has the launcher
+    for each directory whose child is started in another way.
     """
 
-    def __init__(self, root: Path, make_env: Callable[[Path], HostEnvironment]) -> None:
+    def __init__(self, root: Path, make_env: Callable[[Path], HostEnvironment], others: Mapping[str, ProcessLauncher]) -> None:
         self._root = root
+        self._others = others
         self._make_env = make_env
 
-    async def start(self, program: Program, arguments: bytes, directory: str) -> InProcessChild:
+    async def start(self, program: Program, arguments: bytes, directory: str) -> ChildProcess:
         """Run `program` with `arguments` as an asyncio task, whose files are in the node's subdirectory `directory`."""
+        if directory in self._others:
+            return await self._others[directory].start(program, arguments, directory)
         env = self._make_env(self._root / directory)
         return InProcessChild(env, env.spawner.spawn(program(env, arguments), directory))

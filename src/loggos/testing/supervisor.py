@@ -20,10 +20,12 @@ from typing import Any, Final
 from loggos.app.ports import DATA, PEER, PORTS_PER_NODE
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import TESTING_HEAL_TIMEOUT_MS, TESTING_POLL_MS
+from loggos.cli.local_fleet import end_runner
 from loggos.cli.node_process import run_node
 from loggos.cli.ports import ports_in_use, ports_of
 from loggos.cli.up import ChildNode, UpOptions
 from loggos.cli.up import ClusterSupervisor as Nodes
+from loggos.fleet.commands import AGENT
 from loggos.host.disk import SystemCalls
 from loggos.host.environment import FailureHandler, HostEnvironment
 from loggos.node.config import NodeConfig
@@ -55,7 +57,7 @@ class ClusterEnvironment(HostEnvironment):
     """The disk, network and process launcher of a test node.
 
     Writes are not synced, the node can be partitioned from the others, and its Kafka and WebHDFS services need no separate
-    process.
+    process. Its agent has one, so that a test can pause or kill it.
     """
 
     def __init__(self, data: str, on_failure: FailureHandler, config: NodeConfig, switch: PartitionSwitch) -> None:
@@ -67,7 +69,7 @@ class ClusterEnvironment(HostEnvironment):
             env.network = PartitionableNetwork(self.loop, switch, config.own_address[1] - PEER + DATA)
             return env
 
-        self.children = InProcessChildren(Path(data), child_env)
+        self.children = InProcessChildren(Path(data), child_env, {AGENT: self.host_children})
 
 
 class ClusterCommandError(LoggosError):
@@ -86,6 +88,7 @@ class ClusterSupervisor:
         self._commands: dict[str, Callable[..., dict[str, Any]]] = {
             "start": self.start,
             "kill": self.kill,
+            "kill_host": self.kill_host,
             "pause": self.pause,
             "cut_off": self.cut_off,
             "heal": self.heal,
@@ -110,15 +113,18 @@ class ClusterSupervisor:
 
     # --- lifecycle --------------------------------------------------------------------------------------------------------------
 
-    def start(self, nodes: int, services: bool, secure: bool = False) -> dict[str, Any]:
+    def start(self, nodes: int, services: bool, secure: bool = False, fleet: bool = False) -> dict[str, Any]:
         """Start `nodes` nodes, wait until they serve, and return their addresses.
 
-        With `services`, they also serve Kafka and WebHDFS. With `secure`, they require TLS and a user.
+        With `services`, they also serve Kafka and WebHDFS. With `secure`, they require TLS and a user. With `fleet`, they
+        run tasks.
         """
         self._switches = {number: PartitionSwitch() for number in range(1, nodes + 1)}
         self._guard, base = reserve_ports(nodes)
         self._nodes = cluster = Nodes(
-            UpOptions(nodes=nodes, base_port=base, services=services, secure=secure), lambda line: None, self._run_node
+            UpOptions(nodes=nodes, base_port=base, services=services, secure=secure, fleet=fleet),
+            lambda line: None,
+            self._run_node,
         )
         try:
             cluster.start()
@@ -162,6 +168,14 @@ class ClusterSupervisor:
             while self._cluster.reap(child) is None:
                 time.sleep(TESTING_POLL_MS / 1000)
             self._paused.discard(child.number)
+        return {}
+
+    def kill_host(self, nodes: list[int]) -> dict[str, Any]:
+        """Kill nodes with their runners and tasks, and wait until all have exited."""
+        children = self._running(nodes)
+        self.kill(nodes)
+        for child in children:
+            end_runner(child.config, grace_ms=0)
         return {}
 
     def pause(self, nodes: list[int]) -> dict[str, Any]:

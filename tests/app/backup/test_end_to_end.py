@@ -46,7 +46,7 @@ DEADLINE_S = 120
 
 @contextmanager
 def running(data, nodes):
-    words = ["up", "--json", "--nodes", str(nodes), "--data", str(data), "--base-port", str(reserved_base(nodes))]
+    words = ["up", "--no-fleet", "--json", "--nodes", str(nodes), "--data", str(data), "--base-port", str(reserved_base(nodes))]
     with subprocess.Popen([*LOGGOS, *words], stdout=subprocess.PIPE, env=environment()) as process:
         try:
             found = json.loads(process.stdout.readline())["nodes"]

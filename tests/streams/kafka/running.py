@@ -22,7 +22,7 @@ STOPPED_WITHIN_S = 60
 def cluster(folder: Path, nodes: int = 3, *words: str) -> Iterator[list[dict[str, Any]]]:
     """`loggos up`, and what it says of its nodes."""
     port = reserved_base(nodes)
-    options = ["--json", "--ephemeral", "--data", str(folder), "--nodes", str(nodes), "--base-port", str(port)]
+    options = ["--json", "--no-fleet", "--ephemeral", "--data", str(folder), "--nodes", str(nodes), "--base-port", str(port)]
     process = subprocess.Popen(
         [sys.executable, "-m", "loggos", "up", *options, *words],
         stdout=subprocess.PIPE,

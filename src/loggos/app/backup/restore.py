@@ -35,6 +35,9 @@ from loggos.files.disaster_recovery import recover_files
 from loggos.files.restore import place_blocks, stored_size, write_block
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
+from loggos.fleet.commands import FLEET
+from loggos.fleet.controller.commands import Lose
+from loggos.fleet.state_machine import FleetStateMachine
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
 from loggos.node.batch import encode_batch, encode_run
@@ -159,7 +162,8 @@ class Restore:
     def _end_activity(self) -> None:
         """Remove from the restored metadata everything that depends on the clients and nodes of the backed-up cluster.
 
-        This ends ZooKeeper sessions, uploads, undecided transactions and running backups, and forgets the nodes and join tokens.
+        This ends ZooKeeper sessions, uploads, undecided transactions, tasks and running backups, and forgets the nodes and join
+        tokens.
         """
         registry = self._registry
         members = cast(MembersStateMachine, registry.machines[MEMBERS])
@@ -169,9 +173,19 @@ class Restore:
         for table in (*members.tables, tokens):
             table.replace_contents(table.empty_copy())
         self._apply(STREAMS, abort_open_transactions(self._streams.transactions))
+        self._end_tasks()
         backups = cast(BackupsStateMachine, registry.machines[BACKUPS])
         for name in backups.running():
             backups.backups.put(replace(backups.backups[name], expires_ms=0, is_complete=name == self._manifest.name))
+
+    def _end_tasks(self) -> None:
+        """End the fleet's placed tasks as lost, and forget its nodes. The workloads stay, and so get fresh tasks."""
+        fleet = cast(FleetStateMachine, self._registry.machines[FLEET])
+        for task in [task for task in fleet.tasks if task.holds_room]:
+            fleet.tasks.put(replace(task, epoch=0, is_orphaned=True))
+            self._apply(FLEET, Lose(task=task.id, epoch=0))
+        for table in (fleet.nodes, fleet.marks):
+            table.replace_contents(table.empty_copy())
 
     def _apply(self, machine: int, command: Command) -> None:
         """Apply a command to the state machine with this id, as if it were the next entry of the log."""

@@ -1,9 +1,9 @@
-"""The interface between a node and its services: coordination, streams and files.
+"""The interface between a node and its services: coordination, streams, files and the fleet.
 
 Each service has a state machine on every node whose release includes it. A *data service* (streams or files) also runs in a child
-process, the *data process* (app/data_process.py), if the node's configuration has its section. Its controller, which makes the
-decisions, runs in the node's main or *control process* (node/controller.py). Nothing is proposed to a state machine before the
-cluster has reached its feature level.
+process, the *data process* (app/data_process.py), if the node's configuration has its section. The fleet has a child process of
+its own, the *agent*. A service's controller, which makes the decisions, runs in the node's main or *control process*
+(node/controller.py). Nothing is proposed to a state machine before the cluster has reached its feature level.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgspec
 
@@ -34,9 +34,12 @@ from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster
     from loggos.app.backup.source import BackupSource
+    from loggos.app.child_process import NodeChild
     from loggos.app.erasure.worker import ErasureWorker
     from loggos.app.lock_binding import LockBinder
     from loggos.node.remote.client import RemoteLog
+
+DATA_PROCESS: Final = "data"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +85,9 @@ class NodeService:
         return True
 
     @property
-    def crash_loop(self) -> str:
-        """Why the service's process keeps exiting, or "" if it does not."""
-        return ""
+    def crash_loops(self) -> dict[str, str]:
+        """Why each of the service's processes that keeps exiting does so, by kind."""
+        return {}
 
     def status(self) -> dict[str, Any]:
         """Return the service's part of the node's status, as JSON-compatible values."""
@@ -145,8 +148,8 @@ class DataServiceContext:
         return Address(protocol, self.config.address_of(port))
 
 
-class DataService(NodeService, ABC):
-    """A service for bulk data (streams or files), which runs partly in a child process of the node.
+class ChildService(NodeService, ABC):
+    """An optional service, which runs partly in a child process of the node.
 
     A subclass must be at module level, because that process imports it by name.
     """
@@ -154,7 +157,7 @@ class DataService(NodeService, ABC):
     NAME: ClassVar[str]  # the name of its configuration section
     SECTION: ClassVar[type[msgspec.Struct]]
     MACHINE: ClassVar[Callable[[], TableStateMachine]]
-    CONNECTIONS_MAX: ClassVar[int] = CONNECTIONS_MAX  # the most connections that it can use
+    PROCESS: ClassVar[str]  # the kind of its child process, which is also that process's directory and kind of registration
 
     def __init__(self, context: ServiceContext) -> None:
         self.context = context
@@ -173,11 +176,6 @@ class DataService(NodeService, ABC):
         """Import the modules that only the service's child process needs, so that a forked child inherits them."""
 
     @classmethod
-    def files_max(cls, env: Environment) -> int:
-        """Return how many files the service keeps open. That many descriptors are not available for its connections."""
-        return 0
-
-    @classmethod
     def with_advertised_host(cls, section: Any, host: str) -> Any:
         """Return the service's configuration `section`, changed so that it advertises `host` to its clients."""
         return section
@@ -186,6 +184,29 @@ class DataService(NodeService, ABC):
     def client_ports(cls, section: Any) -> dict[str, int]:
         """Return the ports for clients, by protocol name, from the service's configuration `section`."""
         return {}
+
+    @classmethod
+    @abstractmethod
+    def process_type(cls) -> type[NodeChild]:
+        """Import and return the class that runs the service's child process."""
+
+
+class DataService(ChildService):
+    """A service for bulk data (streams or files). All of a node's share one child process."""
+
+    PROCESS = DATA_PROCESS
+    CONNECTIONS_MAX: ClassVar[int] = CONNECTIONS_MAX  # the most connections that it can use
+
+    @classmethod
+    def process_type(cls) -> type[NodeChild]:
+        from loggos.app.data_process import DataProcess
+
+        return DataProcess
+
+    @classmethod
+    def files_max(cls, env: Environment) -> int:
+        """Return how many files the service keeps open. That many descriptors are not available for its connections."""
+        return 0
 
     @classmethod
     @abstractmethod

@@ -11,12 +11,13 @@ from collections.abc import Sequence
 
 from loggos.app.drain_progress import DrainProgress, DrainSurvey
 from loggos.app.proposals import OUTCOME_TIMEOUT_S, Proposer
-from loggos.app.services.base import DataService, NodeService, ServiceContext
+from loggos.app.services.base import ChildService, NodeService, ServiceContext
 from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import CommandRejectedError
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.context import paced, resolve_future
 from loggos.files.state_machine import FilesStateMachine
+from loggos.fleet.state_machine import FleetStateMachine
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.state_machine import DRAIN_LEVEL, MEMBERS, CancelDrain, Drain, StartDrain
@@ -33,13 +34,14 @@ class PlacementService(NodeService):
     outcome is unknown. All of them are safe to repeat.
     """
 
-    def __init__(self, context: ServiceContext, data_services: Sequence[DataService]) -> None:
+    def __init__(self, context: ServiceContext, services: Sequence[ChildService]) -> None:
         self._context = context
         self._members = context.members
-        machines = [service.machine for service in data_services]
+        machines = [service.machine for service in services]
         # A node that is built without one of the services has no data of that kind.
         self.topics = next((each.topics for each in machines if isinstance(each, StreamsMachine)), None) or Topics()
         self.blocks = next((each.blocks for each in machines if isinstance(each, FilesStateMachine)), None) or BlockManager()
+        self._fleet = next((each for each in machines if isinstance(each, FleetStateMachine)), None) or FleetStateMachine()
         self._proposer: Proposer | None = None
 
     def attach(self, replica: Replica) -> None:
@@ -103,6 +105,7 @@ class PlacementService(NodeService):
         topics = self.topics
         blocks = self.blocks
         survey = DrainSurvey(drain, topics, broker_layout(self._context.config, self._members, topics), blocks.stores)
+        survey.add_tasks(self._fleet)
         all_blocks = blocks.all.walk()
         async for row in paced(topics.partitions.walk()):
             survey.add_partition(row)

@@ -1,4 +1,4 @@
-"""The list of optional services (streams and files), with their configuration sections, ports and imports."""
+"""The list of optional services (streams, files and the fleet), with their configuration sections, ports and imports."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.app.services.base import DataService
+from loggos.app.services.base import ChildService
 from loggos.app.services.files import FilesNodeService
+from loggos.app.services.fleet import FleetNodeService
 from loggos.app.services.streams import StreamsNodeService
 from loggos.node.config import Sections
 
-SERVICES: Final[tuple[type[DataService], ...]] = (StreamsNodeService, FilesNodeService)  # all services except coordination
+DATA_SERVICES: Final[tuple[type[ChildService], ...]] = (StreamsNodeService, FilesNodeService)
+SERVICES: Final[tuple[type[ChildService], ...]] = (*DATA_SERVICES, FleetNodeService)  # all services except coordination
 
 
 def sections() -> Sections:
@@ -21,9 +23,9 @@ def sections() -> Sections:
 
 
 def local_sections(
-    first_port: int, services: Iterable[type[DataService]] = SERVICES, advertised: str = ""
+    first_port: int, services: Iterable[type[ChildService]] = DATA_SERVICES, advertised: str = ""
 ) -> dict[str, dict[str, Any]]:
-    """Return the [streams] and [files] configuration for a node of a local cluster, whose ports start at `first_port`.
+    """Return the sections of `services` for a node of a local cluster, whose ports start at `first_port`.
 
     `advertised` is the host at which clients reach the node. By default it is the address to which they connected.
     """
@@ -35,8 +37,8 @@ def local_sections(
     }
 
 
-def client_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[str, int]:
-    """Return the Kafka and WebHDFS ports by protocol name, from the configuration sections in `services`."""
+def client_ports(services: Mapping[str, Any], kinds: Iterable[type[ChildService]] = SERVICES) -> dict[str, int]:
+    """Return the ports for clients by protocol name, from the configuration sections in `services`."""
     found: dict[str, int] = {}
     for kind in kinds:
         if kind.NAME in services:
@@ -44,7 +46,7 @@ def client_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]]
     return found
 
 
-def service_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]] = SERVICES) -> dict[tuple[str, str], int]:
+def service_ports(services: Mapping[str, Any], kinds: Iterable[type[ChildService]] = SERVICES) -> dict[tuple[str, str], int]:
     """Return every fixed port in the configuration sections `services`, by section and key: ("streams", "port") is Kafka's."""
     found: dict[tuple[str, str], int] = {}
     for kind in kinds:
@@ -54,8 +56,14 @@ def service_ports(services: Mapping[str, Any], kinds: Iterable[type[DataService]
     return found
 
 
-def load_services(names: Iterable[str], kinds: Iterable[type[DataService]] = SERVICES) -> None:
+def child_kinds(names: Iterable[str]) -> list[str]:
+    """Return the kinds of child process that a node with the sections `names` has."""
+    return list(dict.fromkeys(kind.PROCESS for kind in SERVICES if kind.NAME in names))
+
+
+def load_services(names: Iterable[str], kinds: Iterable[type[ChildService]] = SERVICES) -> None:
     """Import the modules that the named services need in the node's child process, so that a forked child inherits them."""
     for kind in kinds:
         if kind.NAME in names:
+            kind.process_type()
             kind.import_modules()

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from loggos.app.access import ACCESS_METRICS, ProcessSecurity, UsersListener
 from loggos.app.proposals import Proposer
-from loggos.app.security_reports import CONTROL, DATA, ProcessId, SecurityReports
+from loggos.app.security_reports import CONTROL, ProcessId, SecurityReports
 from loggos.app.services.base import NodeService, ServiceContext
 from loggos.base.errors import ConfigError
 from loggos.base.ids import Index
@@ -87,11 +87,11 @@ class SecurityNodeService(NodeService):
     def processes(self) -> list[ProcessId]:
         """Return (node id, kind of process) for each process that must report its security status.
 
-        These are the main process of every node, whether it is up or not, and every live child process for streams and files.
+        These are the main process of every node, whether it is up or not, and every live child process.
         """
         nodes = sorted(int(node) for node in (self._replica.node, *self._replica.mesh.links))
-        live = {each.node for each in self._context.members.registrations if each.state is RegistrationState.LIVE}
-        return [*((node, CONTROL) for node in nodes), *((node, DATA) for node in nodes if node in live)]
+        live = sorted(each.key for each in self._context.members.registrations if each.state is RegistrationState.LIVE)
+        return [*((node, CONTROL) for node in nodes), *(process for process in live if process[0] in nodes)]
 
     def status(self) -> dict[str, Any]:
         if not self.access.is_enabled:

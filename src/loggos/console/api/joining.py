@@ -217,14 +217,15 @@ async def check_replaceable(node: Node, member: MemberStatus, *, accepts_loss: b
 
 
 def shared_sections(node: Node) -> dict[str, dict[str, Any]]:
-    """Return the node's [coordination], [streams] and [files] settings without the keys that describe its own machine."""
+    """Return the node's [coordination] section and those of its services, without the keys that describe its own machine."""
     coordination = node.config.coordination
     defaults = msgspec.structs.asdict(type(coordination)())
     changed = {key: value for key, value in msgspec.structs.asdict(coordination).items() if value != defaults[key]}
     shared = {"coordination": changed} if changed else {}
     for name, section in node.config.services.items():
         table = with_current_keys(section, sections()[name], name)
-        shared[name] = {key: value for key, value in table.items() if key != "advertised" and key.split("_")[-1] != "port"}
+        own = table.keys() if name == "fleet" else [key for key in table if key == "advertised" or key.split("_")[-1] == "port"]
+        shared[name] = {key: value for key, value in table.items() if key not in own}
     return shared
 
 

@@ -20,6 +20,7 @@ from loggos.fleet.agent.context import AgentUnreachableError
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route
 from loggos.fleet.api.rights import require
 from loggos.fleet.commands import AGENT
+from loggos.fleet.config import API
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.node.config import parse_ip
 from loggos.node.http_server import (
@@ -43,7 +44,7 @@ from loggos.security.grants import Principal
 if TYPE_CHECKING:
     from loggos.fleet.agent.context import AgentContext
 
-PROTOCOL: Final = "fleet"  # in an agent's registration, in the response to `conf`, and in the audit log
+PROTOCOL: Final = API  # in an agent's registration, in the response to `conf`, and in the audit log
 CONNECTIONS_MAX: Final = 128  # between calls; beyond it the oldest is closed
 CALLS_MAX: Final = 512  # at a time, most of which are long polls; with the above, within the usual 1,024 descriptors
 CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline

@@ -37,7 +37,8 @@ class RegistrationManager(BaseLogListener):
     """Keeps this broker or block store process registered with the cluster, and sends its heartbeats.
 
     `epoch` is like Kafka's broker epoch, and `on_epoch_change` is called when it changes. `incarnation` is a random number that
-    identifies this start of the process, and `directory` is the id of its data directory.
+    identifies this start of the process, and `directory` is the id of its data directory. `now_ms` replaces the monotonic clock
+    with which heartbeats are stamped. `on_confirmed` is called whenever the leader acknowledges one.
     """
 
     def __init__(
@@ -53,8 +54,9 @@ class RegistrationManager(BaseLogListener):
         location: Location | None = None,
         lease_ms: int = REGISTRATION_LEASE_MS,
         on_epoch_change: Callable[[], None] = lambda: None,
+        now_ms: Callable[[], int] | None = None,
     ) -> None:
-        self._env = env
+        self._now_ms = now_ms or (lambda: int(env.clock.monotonic() * 1000))
         self._log = log
         self._machine = machine
         self._node = node
@@ -67,7 +69,9 @@ class RegistrationManager(BaseLogListener):
         self._addresses: tuple[Address, ...] = ()
         self._wanted = RegistrationState.STARTING
         self._proposed_ms = -REGISTRATION_RETRY_MS  # when the last command was proposed that is not applied yet
-        self._confirmed_ms = self._heartbeat_sent_ms = -lease_ms
+        self._heartbeat_sent_ms = -lease_ms
+        self.confirmed_ms: int | None = None  # when the last acknowledged heartbeat of this epoch was sent
+        self.on_confirmed: Callable[[], None] = lambda: None
         self._stopped = False
         self._alarm = Alarm(env.loop, self._tick)
         self.epoch = 0  # 0 while this process is not registered or is fenced
@@ -80,7 +84,7 @@ class RegistrationManager(BaseLogListener):
         That is so if it is registered, and the leader has acknowledged a heartbeat that was sent within the last two thirds of
         the heartbeat timeout.
         """
-        return bool(self.epoch) and self._now_ms() - self._confirmed_ms < 2 * self._lease_ms // 3
+        return self.confirmed_ms is not None and self._now_ms() - self.confirmed_ms < 2 * self._lease_ms // 3
 
     def serve(self, addresses: tuple[Address, ...]) -> None:
         """Announce to the cluster that this broker or block store serves at `addresses`. Call this once its ports are open."""
@@ -129,12 +133,10 @@ class RegistrationManager(BaseLogListener):
         """
         ack = decode(message)
         if isinstance(ack, LeaseAck) and ack.key == (self._node, self._kind) and ack.epoch == self.epoch:
-            self._confirmed_ms = max(self._confirmed_ms, ack.sent_ms)
+            self.confirmed_ms = max(self.confirmed_ms or ack.sent_ms, ack.sent_ms)
+            self.on_confirmed()
 
     # --- reconciling ------------------------------------------------------------------------------------------------------------
-
-    def _now_ms(self) -> int:
-        return int(self._env.clock.monotonic() * 1000)
 
     def _tick(self) -> None:
         if not self._stopped:
@@ -161,7 +163,8 @@ class RegistrationManager(BaseLogListener):
         if epoch != self.epoch:
             self.epoch = epoch
             self._proposed_ms = -REGISTRATION_RETRY_MS
-            self._confirmed_ms = self._heartbeat_sent_ms = -self._lease_ms
+            self._heartbeat_sent_ms = -self._lease_ms
+            self.confirmed_ms = None
             self._alarm.within(HEARTBEAT_MS)
             self._on_epoch_change()
         command = self._next_command(registration, is_known)

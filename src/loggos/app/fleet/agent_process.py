@@ -1,0 +1,134 @@
+"""A node's agent: the child process that runs the tasks placed on the node, and serves the fleet's API.
+
+This module lists the agent's components. They are imported inside the methods, because a node imports this module before it
+forks. The simulator overrides everything in the section "the host".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import sysconfig
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from loggos.app.child_process import NodeChild
+from loggos.app.services.fleet import fleet_section
+from loggos.base.errors import ConfigError
+from loggos.fleet.agent.agent import ZOOKEEPER, Agent
+from loggos.fleet.agent.health import NetworkProbe, Probe
+from loggos.fleet.agent.launch import LaunchStep
+from loggos.fleet.agent.offer import Capacity, machine_capacity, node_offer
+from loggos.fleet.agent.reconciler import Reconciler
+from loggos.fleet.config import API
+from loggos.fleet.runner.interface import Runner
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.node.registrations.state_machine import Address
+
+if TYPE_CHECKING:
+    from loggos.fleet.api.calls import Routes
+
+SYSTEM_PATH: Final = ("/usr/local/bin", "/usr/bin", "/bin")
+_LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+class AgentProcess(NodeChild):
+    """An agent, from one start until it exits. Its exit stops no task.
+
+    `security` is set before any component is built. `shutdown` has the callbacks that run when the node stops.
+    """
+
+    RECONCILER: type[Reconciler] = Reconciler
+
+    async def run(self) -> None:
+        """Wait for the fleet's feature level, then run the components until cancelled."""
+        config = self.config
+        self.section = section = fleet_section(config)
+        self.shutdown = AsyncExitStack()
+        machine = FleetStateMachine()
+        log = self.make_log([machine], {})
+        runner = self.create_runner()
+        await log.start()
+        registration = self.register(log, now_ms=runner.now_ms)  # so that heartbeats can renew the runner's deadlines (F4)
+        self.security = self.secure(log)
+        agent = Agent(config, section, self.env, log, machine, self.members, self.security.access, runner, registration)
+        offer = node_offer(config, section, self.capacity())
+        self.RECONCILER(agent, offer, self.create_probe(), self.task_environment(), self.launch_steps(agent))
+        components = self.components(agent)
+        components += self.host_components(agent, components)
+        routes = {name: route for component in components for name, route in getattr(component, "routes", {}).items()}
+        registration.serve((Address(API, await self.open_api(agent, routes)), Address(ZOOKEEPER, config.client_address)))
+        try:
+            await self.failed
+        except asyncio.CancelledError:
+            await self.shutdown.aclose()
+            raise
+        finally:
+            registration.stop()
+
+    def components(self, agent: Agent) -> list[object]:
+        """Build the components that use only the agent's context, and so also run in the simulator."""
+        from loggos.fleet.agent.placer import Placer
+
+        return [Placer(agent)]
+
+    # --- the host ---------------------------------------------------------------------------------------------------------------
+
+    @property
+    def private_directory(self) -> Path:
+        """The agent's own directory, which is inside the node's data."""
+        return Path(self.config.data, self.kind)
+
+    def host_components(self, agent: Agent, components: Sequence[object]) -> list[object]:
+        """Build the components that use real files, threads or sockets. `components` are the others."""
+        return []
+
+    def launch_steps(self, agent: Agent) -> list[LaunchStep]:
+        """Return the steps that complete a task's launch, in order."""
+        return []
+
+    async def open_api(self, agent: Agent, routes: Routes) -> str:
+        """Serve the fleet's API, and return its address."""
+        from loggos.fleet.api.server import FleetApiServer
+
+        api = FleetApiServer(agent, routes, self.private_directory)
+        self.shutdown.callback(api.close)
+        return await api.listen(self.section.port)
+
+    def create_runner(self) -> Runner:
+        """Return the client of the node's runner, which starts it unless that is left to systemd. Raises ConfigError."""
+        from loggos.fleet.runner.client import RunnerClient
+
+        section = self.section
+        if Path(section.directory).resolve().is_relative_to(Path(self.config.data).resolve()):
+            raise ConfigError(f"fleet.directory is inside {self.config.data}, which tasks must not read: name another")
+        hidden = [
+            path for path in (self.config.data, self.config.security.secrets, self.config.security.key, *section.hidden) if path
+        ]
+        return RunnerClient(
+            section.directory,
+            owner_pid=section.owner_pid,
+            hidden=hidden,
+            may_start=section.runner == "agent",
+        )
+
+    def create_probe(self) -> Probe:
+        """Return the health check, which connects to the address that tasks are told to listen on."""
+        return NetworkProbe(_LOOPBACK_OF.get(self.config.host, self.config.host))
+
+    def capacity(self) -> Capacity:
+        """Return the CPU and the memory of the node's machine."""
+        return machine_capacity()
+
+    def task_environment(self) -> dict[str, str]:
+        """Return the variables that all tasks get. On their PATH, `python` and `loggos` are the node's."""
+        path = dict.fromkeys([os.path.dirname(sys.executable), sysconfig.get_path("scripts"), *SYSTEM_PATH])
+        return {
+            "PATH": os.pathsep.join(path),
+            "LANG": "C.UTF-8",
+            "LOGGOS_NODE": str(self.config.id),
+            "LOGGOS_HOST": self.config.host,
+        }

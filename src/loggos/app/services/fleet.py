@@ -1,0 +1,88 @@
+"""Connects the fleet to a node.
+
+Every node has the state machine, and runs the controller while it leads. A node with a [fleet] section also has an agent.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import msgspec
+
+from loggos.app import ports
+from loggos.app.services.base import ChildService
+from loggos.fleet.commands import AGENT, FLEET
+from loggos.fleet.config import API, FleetConfig
+from loggos.fleet.controller.plan import FleetPlanner
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.node.config import NodeConfig
+from loggos.node.controller import Controller
+from loggos.node.replica import Replica
+
+if TYPE_CHECKING:
+    from loggos.app.fleet.agent_process import AgentProcess
+
+LOCAL_TASK_PORTS: Final = 200  # for each node of a local cluster, whose runners share the machine
+
+
+def fleet_section(config: NodeConfig) -> FleetConfig:
+    """Return a node's [fleet] section, with the absolute path of the runner's directory filled in."""
+    section = msgspec.convert(config.services[FleetNodeService.NAME], FleetConfig)
+    return msgspec.structs.replace(section, directory=os.path.abspath(section.directory or f"{config.data.rstrip('/')}-fleet"))
+
+
+class FleetNodeService(ChildService):
+    """Runs the fleet on a node. A simulation overrides `process_type`, to give the agent another runner."""
+
+    NAME = "fleet"
+    SECTION = FleetConfig
+    MACHINE = FleetStateMachine
+    PROCESS = AGENT
+
+    def attach(self, replica: Replica) -> None:
+        """Start the leader's controller, which creates and ends tasks."""
+        self._replica = replica
+        self._controller = self.create_controller(replica, cast(FleetStateMachine, self.machine))
+
+    def create_controller(self, replica: Replica, machine: FleetStateMachine) -> Controller:
+        """Return the fleet's controller. Tests override this to plant bugs."""
+        return Controller(self.context.env, replica, FLEET, machine.tables, FleetPlanner(machine).plan)
+
+    def status(self) -> dict[str, Any]:
+        """Return what the node's agent waits for, if anything, and how its runner enforces limits."""
+        config = self.context.config
+        if self.NAME not in config.services:
+            return {}
+        node = cast(FleetStateMachine, self.machine).nodes.get(config.id)
+        registration = self.context.members.registrations.get((config.id, AGENT))
+        if self._replica.level < self.machine.LEVEL:
+            waits_for = "the other nodes' upgrade"
+        elif registration is None:
+            waits_for = "its agent"
+        else:
+            waits_for = "" if node is not None and node.epoch == registration.epoch else "its runner"
+        return {"fleet": {"waits_for": waits_for, "limits": node.offer.limits if node is not None and not waits_for else ""}}
+
+    async def stop(self) -> None:
+        """Stop the controller."""
+        self._controller.stop()
+
+    @classmethod
+    def local_section(cls, first_port: int) -> FleetConfig:
+        """Return the [fleet] configuration for a node of a local cluster, whose ports start at `first_port`."""
+        lowest, highest = FleetConfig().task_ports
+        ranges = range(lowest, highest, LOCAL_TASK_PORTS)
+        first = ranges[first_port // ports.PORTS_PER_NODE % len(ranges)]
+        return FleetConfig(first_port + ports.FLEET, first_port + ports.PROXY, task_ports=(first, first + LOCAL_TASK_PORTS - 1))
+
+    @classmethod
+    def client_ports(cls, section: FleetConfig) -> dict[str, int]:
+        """Return the port of the fleet's API, keyed by its protocol name."""
+        return {API: section.port}
+
+    @classmethod
+    def process_type(cls) -> type[AgentProcess]:
+        from loggos.app.fleet.agent_process import AgentProcess
+
+        return AgentProcess

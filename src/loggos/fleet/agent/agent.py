@@ -1,0 +1,130 @@
+"""`Agent`: the implementation of `AgentContext`, on top of a child process's view of the log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from loggos.base.errors import NotReadyError, OverloadedError
+from loggos.base.ids import NO_NODE, Index, NodeId
+from loggos.base.interfaces import Environment, Log
+from loggos.base.state_machine import Command, Outcome
+from loggos.fleet.agent.context import Reply, Request
+from loggos.fleet.agent.messages import AgentMessages
+from loggos.fleet.commands import AGENT, FLEET
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.state_machine import RegistrationState
+
+if TYPE_CHECKING:
+    from loggos.fleet.config import FleetConfig
+    from loggos.fleet.runner.interface import Runner
+    from loggos.fleet.state_machine import FleetStateMachine
+    from loggos.node.config import NodeConfig
+    from loggos.node.registrations.state_machine import MembersStateMachine
+    from loggos.node.remote.client import RemoteLog
+    from loggos.security.access import AccessControl
+
+ZOOKEEPER: Final = "zookeeper"  # the protocol under which an agent publishes its node's address for clients
+OUTCOME_TIMEOUT_S: Final = 10.0  # after which a proposal's outcome counts as unknown
+
+
+class Agent(BaseLogListener):
+    """What the components of one agent share. See `AgentContext`."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        section: FleetConfig,
+        env: Environment,
+        log: RemoteLog,
+        machine: FleetStateMachine,
+        members: MembersStateMachine,
+        access: AccessControl,
+        runner: Runner,
+        registration: RegistrationManager,
+    ) -> None:
+        self.config = config
+        self.section = section
+        self.env = env
+        self.log: Log = log
+        self.machine = machine
+        self.members = members
+        self.access = access
+        self.runner = runner
+        self.registration = registration
+        self.on_change: list[Callable[[], None]] = []  # called whenever `changed` returns early
+        self._remote_log = log
+        self._messages = AgentMessages(env, log)
+        self._watches = [table.watch() for table in (*machine.tables, members.registrations)]
+        self._waiting: dict[asyncio.Future[None], None] = {}
+        log.subscribe(FLEET, self)
+
+    @property
+    def epoch(self) -> int:
+        return self.registration.epoch
+
+    @property
+    def is_scheduler(self) -> bool:
+        agents = [each for each in self.members.registrations if each.kind == AGENT and each.state is RegistrationState.LIVE]
+        return bool(agents) and min(each.epoch for each in agents) == self.epoch
+
+    def client_addresses(self) -> list[str]:
+        agents = [each for each in self.members.registrations if each.kind == AGENT]
+        published = sorted(address.at for each in agents for address in each.addresses if address.protocol == ZOOKEEPER)
+        return [address for address in dict.fromkeys([self.config.client_address, *published]) if address]
+
+    async def propose(self, command: Command) -> Outcome | None:
+        if self.log.leader == NO_NODE:
+            return None
+        done: asyncio.Future[Outcome | None] = self.env.loop.create_future()
+        try:
+            self._remote_log.propose(FLEET, command.encoded(), done.set_result)
+        except (OverloadedError, NotReadyError):
+            return None
+        await asyncio.wait([done], timeout=OUTCOME_TIMEOUT_S)
+        return done.result() if done.done() else None
+
+    async def catch_up(self) -> bool:
+        """Return whether the mirrors have reached every write that was acknowledged before the call. False means a timeout."""
+        reached: asyncio.Future[Index | None] = self.env.loop.create_future()
+        self.log.read_barrier(reached.set_result)
+        await asyncio.wait([reached])
+        return reached.result() is not None
+
+    async def changed(self, timeout_s: float) -> None:
+        woken: asyncio.Future[None] = self.env.loop.create_future()
+        self._waiting[woken] = None
+        try:
+            await asyncio.wait([woken], timeout=timeout_s)
+        finally:
+            self._waiting.pop(woken, None)
+
+    def answer(self, name: str, request: type[Request], handler: Callable[[Request], Awaitable[Any]]) -> None:
+        self._messages.answer(name, request, handler)
+
+    async def ask(self, node: int, name: str, request: object, reply: type[Reply], timeout_s: float = 3.0) -> Reply:
+        return await self._messages.ask(node, name, request, reply, timeout_s)
+
+    # --- LogListener ------------------------------------------------------------------------------------------------------------
+
+    def batch_done(self, index: Index) -> None:
+        if any(self._watches):
+            self._announce_change()
+
+    def restored(self) -> None:
+        self._announce_change()
+
+    def leader_changed(self, leader: NodeId, is_self: bool) -> None:
+        self._announce_change()  # proposals that found no leader can be repeated
+
+    def _announce_change(self) -> None:
+        for watch in self._watches:
+            watch.clear()
+        waiting = self._waiting
+        self._waiting = {}
+        for woken in waiting:
+            woken.set_result(None)
+        for callback in self.on_change:
+            callback()

@@ -1,0 +1,341 @@
+"""Makes a node's runner do what the log says, and the log say what the runner does.
+
+Each pass compares the rows of this node's tasks with the runner's status, and gives every task at most one action: adopt, start,
+report, stop or forget. Actions are idempotent, and the reconciler stores nothing, so an agent may exit at any point (F1, F2).
+
+- Nothing is done before a read barrier, because a mirror that is behind would take running tasks for strays.
+- A task is started only after its Adopt was committed. So whatever the runner has under an id that was never adopted is a stray,
+  as after a restore or a recovery, which give out ids again. It is stopped and forgotten first.
+- Without a quorum the rows do not change, so ordinary tasks keep running (F3) and exclusive ones lose their leases (F4).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.base.state_machine import Command
+from loggos.fleet.agent.health import HealthCheck, Probe
+from loggos.fleet.agent.launch import LaunchError, LaunchStep, first_launch
+from loggos.fleet.agent.leases import TaskLeases
+from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_report, report_of
+from loggos.fleet.commands import AGENT, Adopt, Offer, Report
+from loggos.fleet.runner.interface import LastExit, Launch, RunnerStatus, RunnerUnavailableError, TaskStatus
+from loggos.fleet.table_rows import NodeOffer, Task, TaskState
+from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.node.registrations.state_machine import RegistrationState
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+
+logger = logging.getLogger(__name__)
+
+RETRY_S: Final = 1.0  # after a call to the runner or a proposal has failed
+STATUS_WAIT_MS: Final = 5_000  # of one long poll of the runner
+LEASE_WAIT_S: Final = 0.05  # between looks for a confirmed heartbeat, which an exclusive task needs in order to start
+LAUNCH_PATIENCE_S: Final = 300.0  # for how long a launch step is repeated whose failure is passing
+RUNNER_PATIENCE_S: Final = 10.0  # an agent that has lost its runner for this long exits, so that its tasks are replaced
+
+Action = Callable[[], Awaitable[None]]
+
+
+@dataclass(slots=True)
+class _Tracked:
+    """What this agent knows about one task besides its row and its status."""
+
+    action: asyncio.Task[None] | None = None
+    is_launching: bool = False
+    stop_sent: bool = False
+    rejected: tuple[Command, int] | None = None  # with the task's term; it is not proposed again until one of them changes
+    reported: Report | None = None
+    budget: ReportBudget = field(default_factory=ReportBudget)
+    ending: LastExit | None = None  # why it has ended, if the runner does not know
+    start: tuple[int, int] | None = None  # the pid and the restarts of the start that `health` checks
+    health: HealthCheck | None = None
+    checking: asyncio.Task[None] | None = None
+
+
+class Reconciler:
+    """Runs the tasks that are placed on this node. Tests override its decisions to plant bugs.
+
+    `environment` has the variables that all tasks get.
+    """
+
+    LEASES: type[TaskLeases] = TaskLeases
+
+    def __init__(
+        self,
+        agent: Agent,
+        offer: NodeOffer,
+        probe: Probe,
+        environment: Mapping[str, str],
+        steps: Sequence[LaunchStep],
+    ) -> None:
+        self.agent = agent
+        self.leases = self.LEASES(agent)
+        self._offer = offer
+        self._probe = probe
+        self._environment = environment
+        self._steps = steps
+        self._tracked: dict[int, _Tracked] = {}
+        self._status: RunnerStatus | None = None  # None if it may be out of date
+        self._has_offered = False
+        self._wake = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        agent.on_change.append(self._wake.set)
+        agent.env.spawner.spawn(self._watch_runner(), "watch-runner")
+        agent.env.spawner.spawn(self._run(), "reconcile")
+
+    # --- decisions --------------------------------------------------------------------------------------------------------------
+
+    async def catch_up(self) -> None:
+        """Return once the mirror has everything that an earlier agent of this node can have acted on."""
+        while not await self.agent.catch_up():
+            pass
+
+    def is_stray(self, task: Task | None) -> bool:
+        """Return whether a task of the runner must go, given the open task of this node that has its id."""
+        return task is None or not task.epoch
+
+    def is_lost(self, task: Task) -> bool:
+        """Return whether a task that the runner does not have was started before. Such a task is never started again."""
+        return task.state is not TaskState.PLACED or bool(task.pid)
+
+    def needs_adoption(self, task: Task) -> bool:
+        """Return whether this agent's epoch has yet to take over the task."""
+        return task.epoch != self.agent.epoch
+
+    def decide(self, task_id: int, task: Task | None, status: TaskStatus | None, tracked: _Tracked) -> Action | None:
+        """Return the next action for a task that is on this node according to the log, to the runner, or to both."""
+        if status is not None and self.is_stray(task):
+            if status.phase == "ended":
+                return partial(self._forget, task_id, tracked)
+            return None if tracked.stop_sent else partial(self._stop, task_id, tracked)
+        if task is None:
+            return None
+        if status is not None and task.state is TaskState.STOPPING and status.phase != "ended" and not tracked.stop_sent:
+            return partial(self._stop, task_id, tracked)
+        if not self._is_offered():
+            return None
+        if self.needs_adoption(task):
+            return self._proposal(Adopt(task.node, self.agent.epoch, task_id), task, tracked)
+        if status is None and tracked.ending is None:
+            if task.state is TaskState.STOPPING and not task.pid:
+                return partial(self._stop, task_id, tracked)  # so that a start which is still under way has no effect
+            if not self.is_lost(task):
+                tracked.is_launching = True
+                return partial(self._launch, task, self.agent.machine.spec_of(task), tracked)
+            tracked.ending = LastExit("lost", 0, "its runner has restarted", self.agent.env.clock.wall_ms())
+        return self._report(task, status or TaskStatus(task_id, "ended", exit=tracked.ending), tracked)
+
+    def _report(self, task: Task, status: TaskStatus, tracked: _Tracked) -> Action | None:
+        """Return the action that reports a change of the task, if there is one and it is due."""
+        report = report_of(task, status, tracked.health)
+        known = tracked.reported if tracked.reported and tracked.reported.epoch == task.epoch else recorded_report(task)
+        if report == known:
+            return None
+        is_urgent = report.has_ended or (known.is_ready and not report.is_ready)
+        if not is_urgent and (wait_s := tracked.budget.wait_s(self.agent.env.clock.monotonic())):
+            self._wake_within(wait_s)
+            return None
+        return self._proposal(report, task, tracked)
+
+    def _proposal(self, command: Command, task: Task, tracked: _Tracked) -> Action | None:
+        return None if tracked.rejected == (command, task.term) else partial(self._propose, command, task.term, tracked)
+
+    # --- passes -----------------------------------------------------------------------------------------------------------------
+
+    async def _watch_runner(self) -> None:
+        clock = self.agent.env.clock
+        version = 0
+        failing_since_s: float | None = None
+        while True:
+            try:
+                status = await self.agent.runner.status(version, 0 if failing_since_s is not None else STATUS_WAIT_MS)
+            except RunnerUnavailableError as error:
+                if failing_since_s is None:
+                    failing_since_s = clock.monotonic()
+                    logger.warning("the runner cannot be reached", {"why": str(error)})
+                elif self._has_offered and clock.monotonic() - failing_since_s > RUNNER_PATIENCE_S:
+                    raise
+                await asyncio.sleep(RETRY_S)
+                continue
+            if status.version != version or failing_since_s is not None:
+                self._status = None
+                self._wake.set()
+            version = status.version
+            failing_since_s = None
+
+    async def _run(self) -> None:
+        await self.catch_up()
+        while True:
+            self._wake.clear()
+            try:
+                await self._pass()
+            except RunnerUnavailableError:
+                self._wake_within(RETRY_S)
+            await self._wake.wait()
+
+    async def _pass(self) -> None:
+        acting = {task_id for task_id, tracked in self._tracked.items() if tracked.action is not None}
+        status = self._status or await self._fetch_status()  # it may be older than the actions that end meanwhile
+        own = {task.id: task for task in self.agent.machine.tasks_on(self.agent.config.id) if not task.is_orphaned}
+        statuses = {each.task: each for each in status.tasks}
+        for task_id in {**own, **statuses, **self._tracked}:
+            tracked = self._tracked.setdefault(task_id, _Tracked())
+            self._check_health(own.get(task_id), statuses.get(task_id), tracked)
+            if task_id in acting:
+                self._cancel_needless_launch(own.get(task_id), tracked)
+            elif task_id not in own and task_id not in statuses:
+                del self._tracked[task_id]
+            elif (action := self.decide(task_id, own.get(task_id), statuses.get(task_id), tracked)) is not None:
+                tracked.action = self.agent.env.spawner.spawn(self._act(action), f"task-{task_id}")
+                tracked.action.add_done_callback(partial(self._on_action_done, tracked))
+        specs = {task.id: self.agent.machine.spec_of(task) for task in own.values() if task.id in statuses}
+        self.leases.hold({task_id: spec.timing.lease_ms for task_id, spec in specs.items() if spec.is_exclusive})
+        await self._make_offer(status.limits)
+
+    async def _fetch_status(self) -> RunnerStatus:
+        status = await self.agent.runner.status()
+        self._status = None if self._wake.is_set() else status
+        return status
+
+    def _check_health(self, task: Task | None, status: TaskStatus | None, tracked: _Tracked) -> None:
+        """Keep one health check running for the present start of a task's command, if it is a service or has a port."""
+        is_running = status is not None and status.phase == "running" and not self.is_stray(task)
+        start = (status.pid, status.restarts) if status is not None and is_running else None
+        if start == tracked.start:
+            return
+        if tracked.checking is not None:
+            tracked.checking.cancel()
+        tracked.start = start
+        tracked.health = tracked.checking = None
+        if task is None or status is None or start is None:
+            return
+        spec = self.agent.machine.spec_of(task)
+        if spec.kind is Kind.SERVICE or status.port:
+            is_known = start == (task.pid, task.restarts)
+            known = (task.is_ready, task.health) if is_known else (False, "")
+            tracked.health = HealthCheck(self._probe, status.port, spec.ready, self._wake.set, *known)
+            tracked.checking = self.agent.env.spawner.spawn(tracked.health.run(), f"health-{task.id}")
+
+    def _cancel_needless_launch(self, task: Task | None, tracked: _Tracked) -> None:
+        if tracked.is_launching and tracked.action is not None and (task is None or task.state is not TaskState.PLACED):
+            tracked.is_launching = False
+            tracked.action.cancel()
+
+    def _is_offered(self) -> bool:
+        return self.agent.machine.is_live(self.agent.config.id, self.agent.epoch)
+
+    async def _make_offer(self, limits: str) -> None:
+        """Propose what the node offers, once for each epoch, and again if a restarted runner enforces limits in another way."""
+        agent = self.agent
+        offer = msgspec.structs.replace(self._offer, limits=limits)
+        registration = agent.members.current(agent.config.id, AGENT, agent.epoch)
+        if registration is None or registration.state is not RegistrationState.LIVE:
+            return
+        if self._is_offered() and agent.machine.nodes[agent.config.id].offer == offer:
+            return
+        self._has_offered = True
+        outcome = await agent.propose(Offer(agent.config.id, agent.epoch, offer))
+        if outcome is None:
+            self._wake_within(RETRY_S)
+        elif not outcome.is_done:
+            logger.warning("the offer was rejected", {"why": outcome.reason})
+
+    def _wake_within(self, delay_s: float) -> None:
+        loop = self.agent.env.loop
+        if self._timer is None or self._timer.when() > loop.time() + delay_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = loop.call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._wake.set()
+
+    # --- actions ----------------------------------------------------------------------------------------------------------------
+
+    async def _act(self, action: Action) -> None:
+        try:
+            await action()
+        except RunnerUnavailableError:
+            await asyncio.sleep(RETRY_S)
+
+    def _on_action_done(self, tracked: _Tracked, action: asyncio.Task[None]) -> None:
+        tracked.action = None
+        tracked.is_launching = False
+        self._status = None
+        self._wake.set()
+
+    async def _propose(self, command: Command, term: int, tracked: _Tracked) -> None:
+        outcome = await self.agent.propose(command)
+        if outcome is None:
+            tracked.reported = None  # the row says whether it took effect
+            await asyncio.sleep(RETRY_S)
+        elif not outcome.is_done:
+            tracked.rejected = command, term
+            logger.info("a command was rejected", {"command": type(command).__name__, "why": outcome.reason})
+        elif isinstance(command, Report):
+            tracked.reported = command
+            tracked.budget.spend(self.agent.env.clock.monotonic())
+
+    async def _stop(self, task_id: int, tracked: _Tracked) -> None:
+        await self.agent.runner.stop(task_id)
+        tracked.stop_sent = True
+
+    async def _forget(self, task_id: int, tracked: _Tracked) -> None:
+        await self.agent.runner.forget(task_id)
+        tracked.stop_sent = False  # the id may be that of a task which has yet to start
+
+    async def _launch(self, task: Task, spec: WorkloadSpec, tracked: _Tracked) -> None:
+        try:
+            launch = await self._prepare(task, spec, tracked)
+        except LaunchError as error:
+            tracked.ending = LastExit("not_started", 0, str(error), self.agent.env.clock.wall_ms())
+            return
+        if spec.is_exclusive:
+            while (deadline_ms := self._first_deadline_ms(task.id, spec.timing.lease_ms)) is None:
+                if self.agent.epoch != task.epoch:
+                    return
+                await asyncio.sleep(LEASE_WAIT_S if self.agent.log.leader else RETRY_S)
+            launch = replace(launch, deadline_ms=deadline_ms)
+        tracked.is_launching = False  # a cancelled start could still take effect, after the task was forgotten
+        await self.agent.runner.start(launch)
+
+    def _first_deadline_ms(self, task_id: int, lease_ms: int) -> int | None:
+        """Return the deadline with which an exclusive task starts, or None while less than a third of a lease would be left."""
+        deadline_ms = self.leases.deadline_ms(task_id, lease_ms)
+        return deadline_ms if deadline_ms and deadline_ms - self.agent.runner.now_ms() >= lease_ms // 3 else None
+
+    async def _prepare(self, task: Task, spec: WorkloadSpec, tracked: _Tracked) -> Launch:
+        """Return a task's launch after all steps. Raises LaunchError if one fails for good, or for LAUNCH_PATIENCE_S."""
+        agent = self.agent
+        workload = agent.machine.workloads.get(task.workload)
+        count = workload.replicas if workload is not None and spec.kind is Kind.SERVICE else spec.count
+        environment = {**self._environment, "LOGGOS_CLUSTER": ",".join(agent.client_addresses())}
+        launch = first_launch(task, spec, count, environment, agent.section.proxy_port)
+        give_up_s = agent.env.clock.monotonic() + LAUNCH_PATIENCE_S
+        for step in self._steps:
+            while True:
+                try:
+                    launch = await step(task, spec, launch)
+                    break
+                except (LoggosError, OSError) as error:
+                    if (isinstance(error, LaunchError) and not error.is_passing) or agent.env.clock.monotonic() > give_up_s:
+                        raise LaunchError(str(error)) from None
+                    await self._report_delay(task, str(error), tracked)
+                await asyncio.sleep(RETRY_S)
+        return launch
+
+    async def _report_delay(self, task: Task, why: str, tracked: _Tracked) -> None:
+        report = Report(task.node, task.epoch, task.id, health=why[:DETAIL_CHARACTERS_MAX])
+        if report != tracked.reported and not tracked.budget.wait_s(self.agent.env.clock.monotonic()):
+            await self._propose(report, task.term, tracked)

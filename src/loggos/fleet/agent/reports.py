@@ -1,0 +1,54 @@
+"""Builds the `Report` of a task from what the runner and the health check say, and limits how often one is proposed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.fleet.agent.health import HealthCheck
+from loggos.fleet.commands import Report
+from loggos.fleet.runner.interface import TaskStatus
+from loggos.fleet.table_rows import Cause, Exit, Task
+
+DETAIL_CHARACTERS_MAX: Final = 400  # of a text that a task's row stores
+REPORT_BURST: Final = 8  # reports of one task that may follow each other at once; a normal start needs two
+REPORT_INTERVAL_S: Final = 5.0  # between further ones, so that a task that flaps does not flood the log
+
+
+def report_of(task: Task, status: TaskStatus, health: HealthCheck | None) -> Report:
+    """Return the report of the epoch that has adopted `task`. `health` is None unless its command is running."""
+    last = status.exit
+    return Report(
+        task.node,
+        task.epoch,
+        task.id,
+        pid=status.pid or task.pid,
+        port=status.port or task.port,
+        is_ready=health is not None and health.is_ready,
+        health=health.problem[:DETAIL_CHARACTERS_MAX] if health is not None else "",
+        restarts=status.restarts,
+        oom_kills=status.oom_kills,
+        exit=Exit(Cause[last.ending.upper()], last.code, last.detail[:DETAIL_CHARACTERS_MAX], last.wall_ms) if last else None,
+        has_ended=status.phase == "ended",
+    )
+
+
+def recorded_report(task: Task) -> Report:
+    """Return the report that would leave the row of `task` as it is."""
+    return Report(
+        task.node, task.epoch, task.id, task.pid, task.port, task.is_ready, task.health, task.restarts, task.oom_kills, task.exit
+    )
+
+
+class ReportBudget:
+    """A token bucket for the reports of one task."""
+
+    def __init__(self) -> None:
+        self._full_s = float("-inf")  # when the bucket will be full again
+
+    def wait_s(self, now_s: float) -> float:
+        """Return how long the next report has to wait, or 0."""
+        return max(self._full_s - now_s - (REPORT_BURST - 1) * REPORT_INTERVAL_S, 0.0)
+
+    def spend(self, now_s: float) -> None:
+        """Count a report."""
+        self._full_s = max(self._full_s, now_s) + REPORT_INTERVAL_S

@@ -1,0 +1,90 @@
+"""The agent's small parts: its section, its offer, its health checks and its limit on reports."""
+
+import asyncio
+
+import pytest
+
+from loggos.app.services.registry import sections
+from loggos.base.errors import ConfigError
+from loggos.fleet.agent.health import NetworkProbe
+from loggos.fleet.agent.offer import Capacity, machine_capacity, node_offer
+from loggos.fleet.agent.reports import REPORT_BURST, REPORT_INTERVAL_S, ReportBudget
+from loggos.fleet.config import FleetConfig
+from loggos.node.config import from_dict
+
+NODE = {"id": 2, "data": "/d", "voters": {"2": "127.0.0.1:2185"}, "place": {"zone": "west"}}
+
+
+@pytest.mark.parametrize(
+    ("section", "message"),
+    [
+        ({"task_ports": [9, 5]}, "a first and a last port"),
+        ({"labels": {"zone": "east"}}, "comes from the node's id or"),
+        ({"cpu": -1}, "fleet.cpu"),
+        ({"runner": "systemd"}, "fleet.runner"),
+        ({"memory": 5}, "did you mean fleet.memory_mib"),
+    ],
+)
+def test_a_bad_section_is_rejected_with_its_key(section, message):
+    with pytest.raises(ConfigError, match=message):
+        from_dict({**NODE, "fleet": section}, sections=sections())
+
+
+def test_a_node_offers_its_machine_less_a_reservation_unless_it_is_configured():
+    config = from_dict(NODE, sections=sections())
+    offer = node_offer(config, FleetConfig(labels={"disk": "ssd"}), Capacity(8_000, 16_384))
+    assert (offer.cpu_milli, offer.memory_mib) == (7_500, 15_360)
+    assert dict(offer.labels) == {"disk": "ssd", "node": "2", "zone": "west"}
+    offer = node_offer(config, FleetConfig(cpu=0.3), Capacity(1_000, 1_024))
+    assert (offer.cpu_milli, offer.memory_mib) == (300, 768)
+
+
+@pytest.mark.parametrize(
+    ("membership", "files"),
+    [
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "67108864", "a/b/cpu.max": "max 1000", "a/cpu.max": "500 1000"}),
+        (
+            "4:memory:/a\n3:cpu:/",
+            {"memory/a/memory.limit_in_bytes": "67108864", "cpu/cpu.cfs_quota_us": "500", "cpu/cpu.cfs_period_us": "1000"},
+        ),
+    ],
+)
+def test_the_limits_of_every_cgroup_above_the_node_count(tmp_path, membership, files):
+    for name, text in {**files, "membership": membership}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert machine_capacity(tmp_path, tmp_path / "membership") == Capacity(500, 64)
+
+
+def test_a_task_that_flaps_is_reported_at_a_bounded_rate():
+    budget = ReportBudget()
+    reports = 0
+    for tenth in range(1_000):
+        if not budget.wait_s(tenth / 10):
+            budget.spend(tenth / 10)
+            reports += 1
+    assert reports == REPORT_BURST + 99 // REPORT_INTERVAL_S
+
+
+@pytest.mark.parametrize(
+    ("response", "problem"),
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", ""),
+        (b"HTTP/1.0 302 Found\r\n\r\n", ""),
+        (b"HTTP/1.1 503 Busy\r\n\r\n", "GET /up returned 503"),
+        (b"\x1b[31m" * 100_000, "GET /up got no HTTP response"),
+        (b"", "GET /up got no HTTP response"),
+    ],
+    ids=["ok", "redirect", "error", "garbage", "closed"],
+)
+def test_an_http_check_names_the_problem(response, problem):
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(response)
+        writer.close()
+
+    async def check():
+        async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+            return await NetworkProbe("127.0.0.1").problem(server.sockets[0].getsockname()[1], "/up")
+
+    assert asyncio.run(check()) == problem
