@@ -41,6 +41,7 @@ class Launch:
     deadline_ms: int = 0  # by `Runner.now_ms`: when an exclusive task is dead unless its lease was renewed (F4), or 0
     warning_ms: int = 0  # how long before the deadline it gets SIGTERM
     bundle: str = ""  # an unpacked OCI image, which `prepare` may create; the command runs in a container of it
+    prepare_environment: Mapping[str, str] = field(default_factory=dict, repr=False)  # added for `prepare` only
 
 
 @dataclass(frozen=True, slots=True)
