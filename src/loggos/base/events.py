@@ -104,6 +104,27 @@ class NodeDrainChanged(Event, frozen=True, tag="NodeDrainChanged"):
     is_draining: bool
 
 
+class TaskAdmitted(Event, frozen=True, tag="TaskAdmitted"):
+    """A task of the fleet is about to start, and may use the cluster until `TaskEnded`. A task may be admitted repeatedly.
+
+    It signs in as `user` with the password whose SHA-256 is `verifier`, which is empty on a node without security. `submitter` is
+    the user who applied its workload.
+    """
+
+    task: int
+    user: str = ""
+    verifier: bytes = b""
+    roles: tuple[str, ...] = ()
+    submitter: str = ""
+    may_submit: bool = False
+
+
+class TaskEnded(Event, frozen=True, tag="TaskEnded"):
+    """A task of the fleet has ended, or was given up as lost. From this log index on, the cluster rejects it."""
+
+    task: int
+
+
 def signature(kind: EventType) -> str:
     """Return an event type's tag and fields as text, so that two releases can check that they define the event alike."""
     types = get_type_hints(kind)

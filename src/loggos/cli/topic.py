@@ -14,6 +14,7 @@ from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
+from loggos.base.task_identity import task_cluster, task_kafka_settings
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import Situation
 from loggos.cli.framework import (
@@ -123,7 +124,8 @@ def _topic(name: str, cluster: str | None, servers: str | None, partitioner: str
     if profile is not None and servers:  # Through --cluster, finding the brokers has checked the secret.
         with _kafka(cluster, servers) as kafka:
             kafka.brokers()
-    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(profile))
+    fencing = {} if servers else task_kafka_settings(cluster or task_cluster())
+    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(profile) | fencing)
     try:
         yield Topic(brokers, name, bytes, partitioner)
     finally:

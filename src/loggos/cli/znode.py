@@ -18,9 +18,11 @@ from typing import Annotated, Any, Final, NamedTuple
 from kazoo import exceptions
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.protocol.states import KeeperState
 from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
+from loggos.base.task_identity import own_task, task_auth, task_ended_reason
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group, current_profile
@@ -82,13 +84,20 @@ def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooC
     warnings.filterwarnings("ignore", "No chroot path exists")  # the first request reports that as a missing znode
     silent = logging.Logger("loggos.cli.znode", logging.CRITICAL + 1)
     profile = current_profile()
-    options = kazoo_options(profile) if profile is not None else {"auth_data": []}
+    options = kazoo_options(profile) if profile is not None else {"auth_data": task_auth(hosts)}
     options["auth_data"] += [("digest", auth)] if auth else []
     client = KazooClient(hosts, logger=silent, **options)
+    states: list[str] = []  # after a rejection, kazoo reports only that it is closed
+    client.add_listener(lambda _: states.append(client.client_state))
     try:
         client.start(CONNECT_TIMEOUT_S)
         if profile is not None:
             read_listeners_znode(client, profile.user, CONNECT_TIMEOUT_S)
+        elif task := own_task(hosts):
+            with suppress(exceptions.KazooException):
+                client.exists_async("/").wait(CONNECT_TIMEOUT_S)  # it is answered after the task's auth request
+            if KeeperState.AUTH_FAILED in states:
+                raise CommandError(Situation.REJECTED, task_ended_reason(task))
         yield client
     except KazooTimeoutError:
         raise Situation.NO_LEADER.error(address=cluster) from None

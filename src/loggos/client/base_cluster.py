@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from loggos.base.errors import ClientError
+from loggos.base.task_identity import task_kafka_settings
 from loggos.client.connection.session import ClientSession
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.watchdog import LockWatchdog
@@ -36,12 +37,14 @@ class BaseCluster(ABC):
         security = librdkafka_settings(session.profile)
         if session.client.use_ssl and not kafka:  # The brokers of a cluster in mixed mode would accept plain text.
             security = settings_like_kazoo(session.client.ca, session.digests)
-        self._kafka_settings = {**security, **(kafka_settings or {})}
+        self._kafka_settings = {**security, **({} if kafka else task_kafka_settings(session.hosts)), **(kafka_settings or {})}
         self._brokers: BrokerAccess | None = None
         self._session = session  # before any lock, so that pickle raises the session's explanatory error
         self._brokers_lock = threading.Lock()
         self._watchdog = LockWatchdog(session)
         self._context = self._new_context()
+        if session.task and not kafka:
+            session.listeners.add(self._fail_records_if_rejected)
 
     @abstractmethod
     def _new_context(self) -> RecipeContext:
@@ -61,6 +64,11 @@ class BaseCluster(ABC):
                 if self._session.closed:  # nothing would stop a producer that starts after `close`
                     self._brokers.close()
             return self._brokers
+
+    def _fail_records_if_rejected(self) -> None:
+        """Fail the Kafka records of a task that has ended. Its brokers only close connections, which librdkafka would retry."""
+        if self._session.rejection and self._brokers is not None:
+            threading.Thread(target=self._brokers.close, args=(0, self._session.rejection), daemon=True).start()
 
     def _new_file_system(self) -> LoggosFileSystem:
         """Create the fsspec file system of this cluster. Raises ClientError if it would lack the session's TLS."""

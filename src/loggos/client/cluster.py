@@ -17,6 +17,7 @@ from kazoo.client import KazooClient
 
 from loggos.base.errors import ClientError
 from loggos.base.limits import IDENTIFIER_BYTES_MAX
+from loggos.base.task_identity import task_auth, task_cluster
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.connection.background import BackgroundTasks
 from loggos.client.connection.driver import ThreadDriver
@@ -79,7 +80,7 @@ def connect(
     """Connect to Loggos or Apache ZooKeeper and return a `Cluster`. All times are in seconds.
 
     - `hosts`: the servers, as "host:port,host:port", optionally followed by a chroot such as "/app". The default is the
-      profile's, or else 127.0.0.1:2181.
+      profile's, or else in a task of the fleet its own cluster, or else 127.0.0.1:2181.
     - `timeout`: the session timeout to request. If this process dies, its locks are released after this time.
     - `connect_timeout`: how long to wait for the first connection.
     - `operation_timeout`: how long to wait for the reply to one request. The default is `timeout`.
@@ -121,7 +122,8 @@ def make_session(
         hosts = ",".join(chosen.cluster) if isinstance(hosts, DefaultHosts) and chosen.cluster else hosts
         auth = [("digest", f"{chosen.user}:{chosen.secret}"), *auth]
         start_tls = partial(chosen.ssl_context().wrap_socket, server_hostname=CLUSTER_SERVER_NAME)
-    hosts = normalize_hosts(hosts)
+    hosts = normalize_hosts((task_cluster() or hosts) if isinstance(hosts, DefaultHosts) else hosts)
+    auth = [*auth, *task_auth(hosts)]
     if not is_number(timeout) or timeout <= 0:
         raise ClientError(f"invalid session timeout {timeout!r}: use a number of seconds above 0")
     logger = SessionLogger("loggos.client.kazoo")

@@ -12,6 +12,8 @@ import struct
 from contextlib import suppress
 from typing import IO, TYPE_CHECKING, Final
 
+from loggos.base.task_identity import rejection_in_task
+
 if TYPE_CHECKING:
     from loggos.security.profile import Profile
 
@@ -48,7 +50,8 @@ def read_listeners(host: str, port: int, profile: Profile, connect_s: float, tim
             connection.sendall(_sized(struct.pack(">iii", _AUTH_XID, _AUTH, 0) + credentials))
             if _REPLY.unpack_from(_read_frame(replies))[2] == _AUTH_FAILED:
                 reason = f"the cluster rejects the user {profile.user} or its secret"
-                raise WrongSecretError(errno.EACCES, f"{reason}: check the profile, or ask for `loggos user rotate`")
+                advice = "check the profile, or ask for `loggos user rotate`"
+                raise WrongSecretError(errno.EACCES, rejection_in_task() or f"{reason}: {advice}")
             request = _sized(struct.pack(">ii", 1, _GET_DATA) + _sized(LISTENERS) + b"\0")
             connection.sendall(request + _sized(struct.pack(">ii", 2, _CLOSE_SESSION)))
             reply = _read_frame(replies)

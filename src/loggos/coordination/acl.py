@@ -13,6 +13,7 @@ import ipaddress
 from typing import Final
 
 from loggos.base.limits import ACL_TABLE_MAX
+from loggos.base.task_identity import TASK_SCHEME
 from loggos.coordination.zookeeper.codec import PERM_ALL, PERM_READ, Acl, Reader, encode_acl
 
 AclList = tuple[Acl, ...]
@@ -25,6 +26,7 @@ SUPER: Final = b"super"
 DIGEST: Final = b"digest"
 IP: Final = b"ip"
 SASL: Final = b"sasl"  # its ids are the names of the cluster's users
+TASK: Final = TASK_SCHEME.encode()  # ties a session to a task of the fleet (task_sessions.py); no ACL can name it
 
 OPEN_ACL: Final[AclList] = (Acl(PERM_ALL, WORLD, ANYONE),)
 READ_ACL: Final[AclList] = (Acl(PERM_READ, WORLD, ANYONE),)

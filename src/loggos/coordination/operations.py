@@ -27,7 +27,7 @@ from loggos.coordination.zookeeper import codec
 
 _LISTING_OVERHEAD_BYTES: Final = 128  # the reply header, count and Stat around a listing
 LARGE_PARENTS_LEVEL: Final = 4
-USERS_LEVEL: Final = 5  # from this feature level on, a session can have an owner
+USERS_LEVEL: Final = 5  # from this feature level on, a session can have an owner and a task
 # The limits on the total size of one znode's child names, each with its length prefix.
 LISTING_BYTES_MAX: Final = CHILDREN_BYTES_MAX - _LISTING_OVERHEAD_BYTES
 LISTING_BYTES_MAX_BEFORE_LEVEL_4: Final = CHILDREN_BYTES_MAX_BEFORE_LEVEL_4 - _LISTING_OVERHEAD_BYTES
@@ -217,6 +217,8 @@ class TreeOperations:
             self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
         assert not session.ephemerals, session.id
         del self.sessions[session.id]
+        if session.task in self.sessions.tasks:
+            self.sessions.tasks[session.task].remove(session.id)
         context.ended.append(session.id)
 
     # --- checks -----------------------------------------------------------------------------------------------------------------

@@ -23,9 +23,10 @@ import logging
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
-from typing import Final, Protocol
+from typing import Final
 
 from loggos.base.errors import OverloadedError
+from loggos.base.events import Event
 from loggos.base.ids import NO_NODE, Index, NodeId, SessionId
 from loggos.base.interfaces import Clock, Entropy, Log, Spawner
 from loggos.base.limits import (
@@ -42,7 +43,8 @@ from loggos.base.limits import (
     SESSION_TICK_MS,
     WATCHES_PER_CONNECTION_MAX,
 )
-from loggos.coordination.acl import OPEN_ACL, Identities, permits
+from loggos.coordination.acl import OPEN_ACL, permits
+from loggos.coordination.client_connection import ClientConnection, Flushable
 from loggos.coordination.commands import (
     ATTACH,
     ATTACH_HEADER,
@@ -121,56 +123,6 @@ class ServiceOptions:
     def frame_deadline_ms(self) -> int:
         """The time allowed from a request's first byte to its last."""
         return max(FRAME_DEADLINE_MS, self.timeout_ms_max)
-
-
-class Flushable(Protocol):
-    """The interface of a ZooKeeper client's connection whose replies and watch events are queued until `flush` sends them."""
-
-    def flush(self) -> None:
-        """Send the replies and watch events that are queued for the ZooKeeper client."""
-        ...
-
-
-class ClientConnection(Flushable, Protocol):
-    """The interface through which the coordination service sends replies and watch events to one ZooKeeper client."""
-
-    session: SessionId
-    generation: int
-    heartbeat_pending: bool
-    final_identities: Identities  # what its session had proven when the client asked to close it
-
-    def flush_writes(self) -> bool:
-        """Propose the client's buffered writes to the replicated log. Return False if it is overloaded or has no leader."""
-        ...
-
-    def queue_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
-        """Queue `replies[from_position:to_position]` for sending. They answer the client's writes that were just applied."""
-        ...
-
-    def queue_single_reply(self, reply: bytes) -> None:
-        """Queue the reply to a write that was not batched with others, and answer the reads that waited for that write."""
-        ...
-
-    def batch_applied(self, outcome: Outcome) -> None:
-        """Answer the reads that waited for a batch of this client's writes. Called once the writes' replies are queued."""
-        ...
-
-    def attached(self, result: Attached) -> None:
-        """Receive the result of the client's connect request, once the log has opened or resumed its session, or refused to."""
-
-    def notify(self, event: int, path: bytes, index: int) -> None:
-        """Queue a watch event of type `event` on the znode `path` for the client. `index` is the zxid of the change."""
-
-    def has_writes_in_flight(self) -> bool:
-        """Return whether the client has a proposal whose outcome is not known yet."""
-        ...
-
-    def finish(self) -> None:
-        """Send the queued output and close the connection, because its session has ended."""
-        ...
-
-    def close(self, reason: str) -> None:
-        """Close the ZooKeeper client's connection, and log `reason`."""
 
 
 class CoordinationService:
@@ -421,6 +373,10 @@ class CoordinationService:
             self._fire(outcome, None)
         for session in outcome.ended:
             self._session_ended(session, command[0] == EXPIRE)
+
+    def on_event(self, index: Index, event: Event) -> None:
+        """Deliver the watch events and close the connections of the sessions that have ended with a task of the fleet."""
+        self.applied(index, bytes((EXPIRE,)), self.machine.event_outcome)
 
     def _send_replies(self, client: ClientConnection, outcome: Outcome) -> None:
         """Send a local client the replies to its applied writes, or disconnect it if its session has moved or ended."""

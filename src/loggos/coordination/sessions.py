@@ -18,7 +18,8 @@ class Session:
     `identities` are the (scheme, id) pairs that its connection has authenticated, starting with the client's IP address; a
     reconnect resets them. `ephemerals` are the paths of the znodes that it owns. `address` is the IP address in ASCII. `epoch`
     lets a snapshot in progress recognise that it has already saved the session, or must skip it (see snapshot.py). `user` is the
-    name of the first user who signed in to the session, or empty; a reconnect keeps it.
+    name of the first user who signed in to the session, or empty; a reconnect keeps it. So it does `task`, the id of the
+    fleet's task with which the session ends, or 0.
     """
 
     __slots__ = (
@@ -32,6 +33,7 @@ class Session:
         "node",
         "password",
         "sequence",
+        "task",
         "timeout_ms",
         "user",
     )
@@ -40,6 +42,7 @@ class Session:
         self.id = session
         self.password = password
         self.user = b""
+        self.task = 0
         self.node = 0
         self.timeout_ms = 0
         self.address = b""
@@ -65,13 +68,14 @@ class Session:
 
 
 class SessionTable(dict[SessionId, Session]):
-    """All live sessions by id. Only the state machine changes it."""
+    """All live sessions by id. Only the state machine changes it. `tasks` has the fleet's live tasks, each with its sessions."""
 
-    __slots__ = ("epoch", "copy_on_write")
+    __slots__ = ("epoch", "copy_on_write", "tasks")
 
     def __init__(self) -> None:
         super().__init__()
         self.epoch = 0
+        self.tasks: dict[int, set[SessionId]] = {}
         self.copy_on_write: Callable[[Session], None] | None = None
 
     def before_change(self, session: Session) -> None:

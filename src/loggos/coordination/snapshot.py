@@ -40,12 +40,14 @@ _MAGIC: Final = b"\x00loggos-coordination-1"
 _NODE_KIND: Final = 1
 _SESSION_KIND: Final = 2
 _END_KIND: Final = 3
+_TASKS_KIND: Final = 4  # followed by the ids (i64) of the fleet's live tasks; omitted if there are none
 # kind, owner, czxid, mzxid, pzxid, ctime, mtime, version, aversion, creates, path length, data length. The path, the data and the
 # ACL follow; the open ACL is omitted.
 _NODE: Final = struct.Struct(">BqqqqqqiiiHI")
 # kind, id, timeout, password, node, generation, sequence, last seen, address length, number of identities. The address and the
-# (scheme, id) pairs follow, and then the owner's name if the session has one.
+# (scheme, id) pairs follow, then the owner's name if the session has an owner or a task, and then the task's id (i64).
 _SESSION: Final = struct.Struct(">Bqi16sBqqqBH")
+_TASK: Final = struct.Struct(">q")
 _NULL_DATA: Final = 0xFFFFFFFF  # the data length that stands for null, which differs from empty
 _END: Final = struct.Struct(">BQQ")  # kind, nodes, sessions
 _DIGEST_MASK: Final = 0xFFFFFFFFFFFFFFFF
@@ -91,9 +93,16 @@ def encode_session(session: Session) -> bytes:
     ]
     for pair in session.identities:
         parts += [_LENGTH.pack(len(text)) + text for text in pair]
-    if session.user:
+    if session.user or session.task:
         parts.append(_LENGTH.pack(len(session.user)) + session.user)
+    if session.task:
+        parts.append(_TASK.pack(session.task))
     return b"".join(parts)
+
+
+def encode_tasks(sessions: SessionTable) -> list[bytes]:
+    """Encode the ids of the fleet's live tasks as one snapshot record, or as none if there are no tasks."""
+    return [bytes((_TASKS_KIND,)) + b"".join(map(_TASK.pack, sorted(sessions.tasks)))] if sessions.tasks else []
 
 
 def has_active_walk(tree: Tree) -> bool:
@@ -116,6 +125,7 @@ class StateWalk(ABC):
         self._epoch = tree.epoch
         self._nodes = len(tree.nodes)
         self._session_ids = list(sessions)
+        self._task_records = encode_tasks(sessions)
         self._bytes = 0  # encoded in the current slice
         self._nodes_done = self._sessions_done = 0
         tree.copy_on_write = self.save_node
@@ -164,6 +174,8 @@ class StateWalk(ABC):
 
     def _items(self) -> Iterator[None]:
         """Add all remaining sessions and znodes to the snapshot or checksum, yielding after each one."""
+        for record in self._task_records:
+            self.add(record)
         for session_id in self._session_ids:
             session = self._sessions.get(session_id)
             if session is not None:
@@ -244,7 +256,7 @@ class DigestWalk(StateWalk):
 
 def digest(tree: Tree, sessions: SessionTable) -> int:
     """Return a checksum of the whole state: the sum of the 64-bit hashes of all znodes and sessions, in any order."""
-    total = 0
+    total = sum(map(_hash, encode_tasks(sessions)))
     for path, node in tree.nodes.items():
         total += _hash(encode_node(path, node))
     for session in sessions.values():
@@ -326,6 +338,9 @@ class _RestoreState:
             _restore_node(record, self.tree, self._acls)
         elif kind == _SESSION_KIND:
             _restore_session(record, self.sessions)
+        elif kind == _TASKS_KIND:
+            for (task,) in _TASK.iter_unpack(record[1:]):
+                self.sessions.tasks.setdefault(task, set())
         elif kind == _END_KIND and _END.unpack(record)[1:] == (len(self.tree.nodes), len(self.sessions)):
             self.is_ended = True
         else:
@@ -368,6 +383,9 @@ def _restore_session(record: bytes, sessions: SessionTable) -> None:
     session.generation, session.sequence, session.last_seen = counts
     session.identities = tuple([(reader.buffer(), reader.buffer()) for _ in range(identities)])
     session.user = reader.buffer() if reader.remaining else b""
+    if reader.remaining:
+        (session.task,) = _TASK.unpack_from(record, reader.at)
+        sessions.tasks.setdefault(session.task, set()).add(session.id)
     sessions[session.id] = session
 
 

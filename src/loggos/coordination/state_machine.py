@@ -16,19 +16,20 @@ from __future__ import annotations
 
 import hmac
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final
 
 from crc32c import crc32c
 
 from loggos.base.errors import FrameError
+from loggos.base.events import Event, EventType
 from loggos.base.ids import NODE_BITS, Index, NodeId, SessionId, Stamps
 from loggos.base.limits import SCRUB_SLICE_ITEMS, SNAPSHOT_SLICE_ITEMS
 from loggos.base.steps import DigestSteps, Steps, run_steps
-from loggos.coordination import commands, lock_binding, snapshot
-from loggos.coordination.acl import OPEN_ACL, AclList, AclTable, permits
+from loggos.coordination import commands, lock_binding, snapshot, task_sessions
+from loggos.coordination.acl import OPEN_ACL, TASK, AclList, AclTable, permits
 from loggos.coordination.commands import CHANGED, NO_SESSION, Attached, Outcome, TreeEvent
-from loggos.coordination.operations import ApplyContext, OperationRejection, TreeOperations
+from loggos.coordination.operations import USERS_LEVEL, ApplyContext, OperationRejection, TreeOperations
 from loggos.coordination.sessions import Session, SessionTable
 from loggos.coordination.snapshot import DigestWalk
 from loggos.coordination.tree import Tree, Znode, encode_stat, exposed_cversion
@@ -73,6 +74,7 @@ class CoordinationStateMachine:
 
     ID: Final = commands.MACHINE_ID
     EMITS: Final = lock_binding.EMITS
+    CONSUMES: Final = task_sessions.CONSUMES
     events = staticmethod(lock_binding.events)
     slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many snapshot steps
 
@@ -82,6 +84,7 @@ class CoordinationStateMachine:
         self.tree.add_reserved_nodes()
         self.sessions = SessionTable()
         self.operations = TreeOperations(self.tree, self.sessions, self.acls)
+        self.event_outcome = Outcome([])  # what the latest event has changed
         self._commands: dict[int, Callable[[int, Stamps, bytes, bool], Outcome]] = {
             commands.REQUESTS: self._apply_requests,
             commands.ATTACH: self._apply_attach,
@@ -111,6 +114,15 @@ class CoordinationStateMachine:
         if handler is None:
             return Outcome([], refused=UNIMPLEMENTED)
         return handler(first_index, stamps, command, answer)
+
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        """Record that a task of the fleet was admitted, or end its sessions because it has ended."""
+        self.event_outcome = task_sessions.handle_event(self.operations, index, stamps, event)
+        return True
+
+    def relayed_events(self, kinds: Collection[EventType]) -> Iterator[Event]:
+        """Yield the events of these types for the locks and sessions that have ended with a task."""
+        return lock_binding.events(self.event_outcome, kinds)
 
     def snapshot(self) -> Iterator[bytes]:
         """Return a snapshot of the current state as chunks of bounded size, between which `apply` may be called.
@@ -381,7 +393,10 @@ class CoordinationStateMachine:
         return encode_stat(self.operations.check(context, path, version))
 
     def _do_auth(self, context: ApplyContext, scheme: bytes, identity: bytes) -> bytes:
-        self.operations.authenticate(context, scheme, identity)
+        if scheme == TASK and context.stamps.level >= USERS_LEVEL:
+            task_sessions.tie(self.operations, context, identity)
+        else:
+            self.operations.authenticate(context, scheme, identity)
         return b""
 
     def _do_close(self, context: ApplyContext) -> bytes:

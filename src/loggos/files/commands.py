@@ -53,8 +53,8 @@ GRANT_HOLDERS: Final = ":granted"
 class Caller(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The user on whose behalf a file system operation is made.
 
-    `token` is the fencing token of a lock that must be held for the change to apply, or 0. `address` appears only in error
-    messages.
+    `token` is the fencing token of a lock that must be held for the change to apply, the negative id of a fleet's task that
+    must not have ended, or 0. `address` appears only in error messages.
     """
 
     user: str

@@ -28,10 +28,13 @@ from loggos.base.events import (
     RegistrationDraining,
     RegistrationFenced,
     RegistrationLive,
+    TaskAdmitted,
+    TaskEnded,
 )
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
+from loggos.base.task_identity import task_ended_reason
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.commands import ChangeBatch, ChangeHandlers, ChangeOrigin, JoinStore, SweepDeleted, UserChange
 from loggos.files.errors import ErrorKind, FilesError
@@ -65,14 +68,19 @@ class BatchReceipt(Record, frozen=True):
 
 
 class BoundLock(Record, frozen=True):
-    """A replicated record that a ZooKeeper lock is held. File system changes that carry its fencing token need this record."""
+    """A replicated record that a ZooKeeper lock is held. File system changes that carry its fencing token need this record.
+
+    A live task of the fleet has one too, whose token is its negative id.
+    """
 
     token: int
     path: bytes
 
 
 def lock_lost(token: int) -> FilesError:
-    """Return the error for a file system change that was conditional on a ZooKeeper lock that is not held."""
+    """Return the error for a file system change that was conditional on a ZooKeeper lock that is not held, or on a task."""
+    if token < 0:
+        return FilesError(ErrorKind.ACCESS_DENIED, task_ended_reason(-token))
     return FilesError(ErrorKind.LOCK_LOST, f"The lock with the token {token} is not held, so nothing was changed: take it again")
 
 
@@ -86,7 +94,7 @@ class FilesStateMachine(TableStateMachine):
     LEVEL = 4
     CONSUMES = (
         *(RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased),
-        *(NodeDrainChanged, NodeRemoved, NodeReplaced, NodeDataAbandoned),
+        *(NodeDrainChanged, NodeRemoved, NodeReplaced, NodeDataAbandoned, TaskAdmitted, TaskEnded),
     )
 
     BLOCKS: ClassVar[type[BlockManager]] = BlockManager
@@ -168,16 +176,23 @@ class FilesStateMachine(TableStateMachine):
         self.tree.sweep()
         return len(self.tree.deleted)
 
+    def _unbind(self, token: int, stamps: Stamps) -> None:
+        self.bound_locks.drop(token)
+        self.leases.abandon_all(lambda lease: lease.token == token, stamps.wall_ms)
+
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         """React to an event from another state machine, and return whether it concerned the files service.
 
-        The events report that a lock for fenced writes is held or was released, or that a node has registered, is shutting down,
-        was fenced, is being drained or was removed.
+        The events report that a lock for fenced writes is held or was released, that a task was admitted or has ended, or
+        that a node has registered, is shutting down, was fenced, is being drained or was removed.
         """
         match event:
             case LockReleased(czxid=token) if token in self.bound_locks:
-                self.bound_locks.drop(token)
-                self.leases.abandon_all(lambda lease: lease.token == token, stamps.wall_ms)
+                self._unbind(token, stamps)
+            case TaskEnded(task) if -task in self.bound_locks:
+                self._unbind(-task, stamps)
+            case TaskAdmitted(task):
+                self.bound_locks.put(BoundLock(-task, b""))
             case LockBound(path, token, holder) if holder == LOCK_HOLDER:
                 self.bound_locks.put(BoundLock(token, path))
             case RegistrationLive(node, kind, epoch) if kind == REGISTRATION:

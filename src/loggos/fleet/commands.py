@@ -74,6 +74,7 @@ class SetSecret(Command, frozen=True, tag=6):
     name: str
     sealed: bytes
     user: str = ""
+    is_temporary: bool = False
 
 
 class RemoveSecret(Command, frozen=True, tag=7):
@@ -161,3 +162,12 @@ class Explain(Command, frozen=True, tag=16):
     term: int
     reason: str
     is_promised: bool = False
+
+
+class Admit(Command, frozen=True, tag=20):
+    """Lets an adopted task use the cluster until it ends. `verifier` is the SHA-256 of its password, or empty if it has none."""
+
+    node: int
+    epoch: int
+    task: int
+    verifier: bytes = b""

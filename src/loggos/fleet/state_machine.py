@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from loggos.base.events import Event, NodeDrainChanged, NodeRemoved, NodeReplaced, RegistrationFenced
+from loggos.base.events import Event, NodeDrainChanged, NodeRemoved, NodeReplaced, RegistrationFenced, TaskAdmitted, TaskEnded
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import commands
@@ -27,6 +27,7 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
 
     ID = commands.FLEET
     LEVEL = 5
+    EMITS = (TaskAdmitted, TaskEnded)
     CONSUMES = (RegistrationFenced, NodeDrainChanged, NodeRemoved, NodeReplaced)
 
     def __init__(self) -> None:
@@ -41,6 +42,7 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
                 commands.RemoveSecret: self._remove_secret,
                 commands.Offer: self._offer,
                 commands.Adopt: self._adopt,
+                commands.Admit: self._admit,
                 commands.Report: self._report,
                 commands.Release: self._release,
                 commands.Place: self._place,

@@ -197,6 +197,7 @@ class Secret(Record, frozen=True):
     sealed: bytes
     user: str = ""
     wall_ms: int = 0
+    is_temporary: bool = False  # dropped together with the last workload that receives it
 
 
 class Change(Record, frozen=True):

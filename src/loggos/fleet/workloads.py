@@ -128,6 +128,7 @@ class WorkloadSpec(Record, frozen=True):
     retries: int = 0  # of a batch task that failed. One that was lost or evicted is retried regardless
     is_temporary: bool = False  # submitted by `loggos run` or `loggos job submit`, and dropped some time after it has ended
     parent: str = ""  # a batch workload whose end also stops this one
+    is_run_as_submitter: bool = False  # its tasks have the name and all rights of the user who applied it, instead of `roles`
 
 
 class QueueSpec(Record, frozen=True):

@@ -151,6 +151,15 @@ class EventConsumer(Protocol):
         ...
 
 
+@runtime_checkable
+class EventRelay(Protocol):
+    """The interface of a state machine that emits events of its own when it consumes one, as when a task's locks end with it."""
+
+    def relayed_events(self, kinds: Collection[EventType]) -> Iterable[Event]:
+        """Return, in order, the events of these types that the latest call of `handle_event` has caused."""
+        ...
+
+
 class StateMachineRegistry:
     """Holds all state machines of one node, and applies committed log entries to them.
 
@@ -323,19 +332,22 @@ class StateMachineRegistry:
         Its events, such as "this lock is gone", go to the other state machines first. Then the subscribed services are called.
         """
         if machine_id in self._consumed_types:
-            self._dispatch_events(machine_id, outcome)
+            source: Any = self.machines[machine_id]
+            self._dispatch_events(source, source.events(outcome, self._consumed_types[machine_id]))
         listener = self.listeners.get(machine_id)
         if listener is not None:
             listener.applied(self.index, command, outcome)
 
-    def _dispatch_events(self, machine_id: int, outcome: Any) -> None:
+    def _dispatch_events(self, source: object, events: Iterable[Event]) -> None:
         """Deliver events in the order of emission, each to every other state machine that consumes its type (safety rule 17)."""
-        source: Any = self.machines[machine_id]
-        for event in source.events(outcome, self._consumed_types[machine_id]):
+        for event in events:
             for consumer in self._consumers[type(event)]:
                 if consumer is not source and consumer.handle_event(self.index, self.stamps, event):
-                    for listener in self._event_listeners.get(cast(StateMachine, consumer).ID, ()):
+                    consumer_id = cast(StateMachine, consumer).ID
+                    for listener in self._event_listeners.get(consumer_id, ()):
                         listener.on_event(self.index, event)
+                    if consumer_id in self._consumed_types and isinstance(consumer, EventRelay):
+                        self._dispatch_events(consumer, consumer.relayed_events(self._consumed_types[consumer_id]))
 
     # --- snapshots -----------------------------------------------------------------------------------------------------------
 

@@ -133,7 +133,8 @@ class AccessControl:
         for credential in found.credentials if found is not None else ():
             if hmac.compare_digest(digest, credential.sha256):
                 return self.users.principal(user, credential.id, client.host)
-        return None
+        login = self.users.task_logins.find(digest)
+        return self.current_rights(user, -login.task, client.host) if login is not None and login.user == user else None
 
     async def sign_in(self, user: str, secret: bytes, client: Client) -> Principal:
         """Check a user's secret, log the result, and return the user's rights. Raises as `sign_in_with` does."""
@@ -198,7 +199,7 @@ class AccessControl:
         if len(self._failures) > FAILURE_ADDRESSES_MAX:
             del self._failures[next(iter(self._failures))]
         # An unknown name is not logged, because it may be a secret that was typed into the wrong field.
-        is_known = user in self.users.users or user == NODE_USER
+        is_known = self.users.has_user(user) or user == NODE_USER
         reason = {"user": user, "why": "wrong or expired secret"} if is_known else {"why": why}
         logger.warning("audit sign-in failed", {**reason, "protocol": client.protocol, "client": client.host})
         return min(FAILURE_DELAY_FIRST_S * (1 << min(failures - 1, 16)), FAILURE_DELAY_MAX_S)
@@ -271,6 +272,9 @@ class AccessControl:
         """Return the rights of the user `name` at the address `host`, or None if it or its secret `credential` was removed."""
         if not name:
             return self.anonymous
+        login = self.users.task_logins.table.get(-credential)
+        if login is not None and not login.submitter and not self.is_enforced:  # it keeps the rights of its anonymous submitter
+            return Principal(name, login.roles, (), credential, is_unrestricted=True)
         return _NODE if name == NODE_USER else self.users.principal(name, credential, host)
 
     def _enforce(self, secrets: NodeSecrets) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import hmac
 import re
 from typing import Final
 
@@ -13,11 +14,15 @@ _PEM: Final = re.compile(r"\s*-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)----
 
 
 class Authority(msgspec.Struct, frozen=True):
-    """A CA's certificate and private key, as PEM. `generation` increases by one each time that the cluster replaces its CA."""
+    """A CA's certificate and private key, as PEM. `generation` increases by one each time that the cluster replaces its CA.
+
+    `inherited_keys` are the keys with which the fleet's secrets were encrypted under earlier CAs.
+    """
 
     certificate: str
     key: str
     generation: int = 0
+    inherited_keys: tuple[bytes, ...] = ()
 
     def __repr__(self) -> str:
         return f"Authority({self.fingerprint})"
@@ -26,6 +31,11 @@ class Authority(msgspec.Struct, frozen=True):
     def fingerprint(self) -> str:
         """The SHA-256 of the certificate, in hexadecimal."""
         return fingerprint(self.certificate)
+
+    @property
+    def sealing_keys(self) -> tuple[bytes, ...]:
+        """The keys for the fleet's secrets: this CA's own, which encrypts, and then the inherited ones, which only decrypt."""
+        return hmac.digest(self.key.encode(), b"fleet secrets", "sha256"), *self.inherited_keys
 
 
 def fingerprint(certificate: str) -> str:

@@ -124,7 +124,8 @@ class Principal:
     """A client's identity, with its rights at the time that it signed in.
 
     `grants` are those of the user and its roles that apply at the client's address. `credential` is the id of the secret that
-    the client used. `is_unrestricted` means that no grant is needed, as for an administrator.
+    the client used, or the negative id of the fleet's task whose password it used. `is_unrestricted` means that no grant is
+    needed, as for an administrator.
     """
 
     name: str
@@ -137,6 +138,11 @@ class Principal:
     def is_admin(self) -> bool:
         """Whether the user has the role `admin`."""
         return ADMIN_ROLE in self.roles
+
+    @property
+    def task(self) -> int:
+        """The id of the fleet's task that the client belongs to, or 0."""
+        return max(-self.credential, 0)
 
     @property
     def is_anonymous(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from loggos.base.task_identity import rejection_in_task
 from loggos.security.profile import Profile
 
 _WRONG_SECRET: Final = "the user name or the secret is wrong"  # how a Loggos broker's rejection begins
@@ -44,6 +45,7 @@ class SignInErrors:
 
     def __call__(self, error: Any) -> None:
         if _WRONG_SECRET in error.str():
-            self.rejection = "the cluster rejects the user or its secret: check the profile, or ask for `loggos user rotate`"
+            reason = "the cluster rejects the user or its secret: check the profile, or ask for `loggos user rotate`"
+            self.rejection = rejection_in_task() or reason
         elif _FOREIGN_CERTIFICATE in error.str():
             self.distrust = "the broker's certificate is not accepted: use a current profile of its cluster, and its own address"

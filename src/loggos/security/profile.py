@@ -57,17 +57,19 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         own, others = (set(each.ssl_context().get_ca_certs(binary_form=True)) for each in (self, other))
         return not own.isdisjoint(others)
 
+    def to_toml(self) -> str:
+        """Return the text of the profile's file, which includes the secret."""
+        lines = [f"{key} = {json.dumps(value)}\n" for key, value in msgspec.structs.asdict(self).items() if key != "ca"]
+        return "".join([*lines, f'ca = """\n{self.ca}"""\n'])
+
     def save(self, path: Path | str) -> None:
         """Write the profile to a file that only its owner can read. Raises ConfigError if that fails.
 
         A profile that is replaced keeps its owner, its group's access and its symbolic links, so its application can read it.
         """
-        fields = msgspec.structs.asdict(self)
-        lines = [f"{key} = {json.dumps(value)}\n" for key, value in fields.items() if key != "ca"]
         try:
             former = os.stat(path) if os.path.isfile(path) else None
-            text = "".join([*lines, f'ca = """\n{self.ca}"""\n'])
-            write_private(Path(path).resolve() if former else Path(path), text.encode(), like=former)
+            write_private(Path(path).resolve() if former else Path(path), self.to_toml().encode(), like=former)
         except OSError as error:
             raise ConfigError(f"cannot write the profile {path}: {error.strerror}: choose another path") from None
 

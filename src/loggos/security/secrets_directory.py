@@ -88,6 +88,10 @@ class SecretsDirectory:
         """
         return [hmac.digest(authority.key.encode(), purpose.encode(), "sha256") for authority in self.authorities()]
 
+    def sealing_keys(self) -> list[bytes]:
+        """Return the keys for the fleet's secrets. The first one encrypts. Unlike `keys`, they outlast a rotation of the CA."""
+        return [key for authority in self.authorities() for key in authority.sealing_keys]
+
     def is_enforced(self) -> bool:
         """Return whether a marker file in this directory makes the node require TLS and authentication on every connection."""
         return self._has(ENFORCED)

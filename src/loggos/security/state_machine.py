@@ -11,12 +11,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.base.events import Event, TaskAdmitted, TaskEnded
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
 from loggos.security.credentials import Credential, ScramVerifier
-from loggos.security.grants import ADMIN_ROLE, PATH_TYPES, WILDCARD, Grant, Principal, role_subject, user_subject
+from loggos.security.grants import (
+    ADMIN_ROLE,
+    PATH_TYPES,
+    WILDCARD,
+    Grant,
+    Operation,
+    Principal,
+    ResourceType,
+    role_subject,
+    user_subject,
+)
 from loggos.security.join_tokens import JoinTokens
+from loggos.security.task_logins import WORKLOAD_SUFFIX, TaskLogin, TaskLogins
 
 USERS: Final = 5  # the state machine's id
 NODE_USER: Final = "loggos-node"  # a built-in administrator, whose secret is derived from a node's secrets directory
@@ -115,6 +127,7 @@ class UsersStateMachine(TableStateMachine):
 
     ID = USERS
     LEVEL = 5
+    CONSUMES = (TaskAdmitted, TaskEnded)
 
     def __init__(self) -> None:
         self.users: Table[str, User] = Table(User, lambda user: user.name)
@@ -123,8 +136,9 @@ class UsersStateMachine(TableStateMachine):
         self._by_subject = self.grants.group(lambda grant: grant.subject)
         self._by_admin = self.users.group(lambda user: ADMIN_ROLE in user.roles)
         self.join_tokens = JoinTokens()
+        self.task_logins = TaskLogins()
         super().__init__(
-            (self.users, self.grants, self.switches, self.join_tokens.table),
+            (self.users, self.grants, self.switches, self.join_tokens.table, self.task_logins.table),
             {
                 AddUser: self._add_user,
                 RemoveUser: self._remove_user,
@@ -148,9 +162,39 @@ class UsersStateMachine(TableStateMachine):
 
         `credential` is the id of the secret with which it signed in. Return None if the user or that secret has been removed.
         """
+        if credential < 0:
+            login = self.task_logins.table.get(-credential)
+            return self._task_principal(login, host) if login is not None else None
         user = self.users.get(name)
         if user is None or not any(each.id == credential for each in user.credentials):
             return None
+        return self._principal_of(user, credential, host)
+
+    def has_user(self, name: str) -> bool:
+        """Return whether `name` is that of a user, or of a workload that has a live task."""
+        return name in self.users or self.task_logins.has_user(name)
+
+    def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
+        """Add the login of a fleet's task that is admitted, or remove that of one that has ended."""
+        if isinstance(event, TaskAdmitted) and not event.user.endswith(WORKLOAD_SUFFIX) and event.user not in self.users:
+            return False  # it was to run as its submitter, who has been removed
+        return self.task_logins.handle_event(event)
+
+    def _task_principal(self, login: TaskLogin, host: str) -> Principal:
+        """Return a task's rights: those of its roles, and on the fleet at most those that its submitter has at present."""
+        submitter = User(NODE_USER, (ADMIN_ROLE,)) if login.submitter == NODE_USER else self.users.get(login.submitter)
+        if submitter is not None and submitter.name == login.user:
+            return self._principal_of(submitter, -login.task, host)
+        own = self._principal_of(User(login.user, login.roles), -login.task, host)
+        if not login.may_submit or submitter is None or own.is_unrestricted:
+            return own
+        lender = self._principal_of(submitter, 0, host)
+        everything = Grant(user_subject(login.user), ResourceType.FLEET, WILDCARD, Operation.ALL)
+        lent = [everything] if lender.is_unrestricted else [each for each in lender.grants if each.resource is ResourceType.FLEET]
+        return Principal(own.name, own.roles, (*own.grants, *lent), own.credential)
+
+    def _principal_of(self, user: User, credential: int, host: str) -> Principal:
+        name = user.name
         if ADMIN_ROLE in user.roles:
             return Principal(name, user.roles, (), credential, is_unrestricted=True)
         subjects = (user_subject(name), user_subject(WILDCARD), *map(role_subject, user.roles))
@@ -177,6 +221,7 @@ class UsersStateMachine(TableStateMachine):
     def _remove_user(self, command: RemoveUser, index: Index, stamps: Stamps) -> int:
         self._check_not_last_admin(self._require(command.name))
         self.users.drop(command.name)
+        self.task_logins.forget_submitter(command.name)
         for grant in self._by_subject.of(user_subject(command.name)):
             self.grants.drop(grant)
         return 0

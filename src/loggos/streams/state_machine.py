@@ -19,9 +19,12 @@ from loggos.base.events import (
     RegistrationDraining,
     RegistrationFenced,
     RegistrationLive,
+    TaskAdmitted,
+    TaskEnded,
 )
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, TableStateMachine
+from loggos.base.table import Record, Table
 from loggos.streams.groups.commands import Groups
 from loggos.streams.quotas.commands import Quotas
 from loggos.streams.topics.changes import TopicChanges
@@ -40,6 +43,12 @@ STREAMS = 3  # the id of the state machine
 LEVEL = 4
 
 
+class LiveTask(Record, frozen=True):
+    """A task of the fleet whose Kafka connections the brokers admit."""
+
+    id: int
+
+
 class StreamsMachine(TableStateMachine):
     """The replicated state machine that holds the Kafka metadata: brokers, topics, groups, transactions and quotas."""
 
@@ -54,6 +63,8 @@ class StreamsMachine(TableStateMachine):
         NodeRemoved,
         NodeReplaced,
         NodeDataAbandoned,
+        TaskAdmitted,
+        TaskEnded,
     )
 
     GROUPS: ClassVar[type[Groups]] = Groups
@@ -70,7 +81,8 @@ class StreamsMachine(TableStateMachine):
         self.quotas = Quotas()
         rules.update(self.quotas.rules)
         tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.broker_settings)
-        super().__init__((*tables, self.topics.fenced_brokers), rules)
+        self.tasks: Table[int, LiveTask] = Table(LiveTask, lambda task: task.id)
+        super().__init__((*tables, self.topics.fenced_brokers, self.tasks), rules)
 
     def _drop_topic(self, command: DropTopic, index: Index, stamps: Stamps) -> int:
         dropped = self.topics.rules[DropTopic](command, index, stamps)
@@ -81,10 +93,16 @@ class StreamsMachine(TableStateMachine):
         return restart_abandoned(self.topics, command.brokers)
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        """Apply an event of another state machine about a broker's registration, a removed or replaced node, or a lock.
+        """Apply an event of another state machine about a broker's registration, a removed or replaced node, a lock or a task.
 
         Return whether it changed the state.
         """
+        if isinstance(event, TaskAdmitted):
+            self.tasks.put(LiveTask(event.task))
+            return True
+        if isinstance(event, TaskEnded) and event.task in self.tasks:
+            self.tasks.drop(event.task)
+            return True
         if isinstance(event, NodeRemoved):
             drop_node(self.topics, event.node)
             return True

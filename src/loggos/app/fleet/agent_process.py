@@ -49,7 +49,7 @@ class AgentProcess(NodeChild):
         self.section = section = fleet_section(config)
         self.shutdown = AsyncExitStack()
         machine = FleetStateMachine()
-        log = self.make_log([machine], {})
+        log = self.make_log([machine, self.users], {})  # even without security, a task that may submit has a login
         runner = self.create_runner()
         await log.start()
         registration = self.register(log, now_ms=runner.now_ms)  # so that heartbeats can renew the runner's deadlines (F4)
@@ -84,11 +84,17 @@ class AgentProcess(NodeChild):
 
     def host_components(self, agent: Agent, components: Sequence[object]) -> list[object]:
         """Build the components that use real files, threads or sockets. `components` are the others."""
-        return []
+        return [self._secret_store]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""
-        return []
+        from loggos.fleet.secrets.credentials import TaskCredentials
+        from loggos.fleet.secrets.store import SecretStore
+
+        tls = self.security.tls
+        self._secret_store = SecretStore(agent, tls.secrets.sealing_keys if tls is not None else tuple)
+        credentials = TaskCredentials(agent, tls.contexts.client_bundle if tls is not None else None)
+        return [self._secret_store.deliver, credentials.admit]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

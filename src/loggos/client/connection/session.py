@@ -34,6 +34,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KazooState, KeeperState
 
 from loggos.base.limits import CLOSE_S
+from loggos.base.task_identity import own_task, task_ended_reason
 from loggos.client.connection.failover import PROBE_SHARE, FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
 from loggos.client.connection.sign_in import read_listeners_znode, rejected_error
@@ -85,6 +86,7 @@ class ClientSession:
         self.connected = False
         self.closed = False
         self.rejection = ""  # the error message, once the cluster has rejected the secret; the session is then closed
+        self.task = own_task(logger.servers)  # the fleet's task with which the session ends, or 0
         self._admission = AdmissionCheck(client, profile)
         self.listeners: set[Callable[[], None]] = set()  # called after each state change; they must not block
         self._requested_s = requested_s
@@ -144,8 +146,12 @@ class ClientSession:
             )
 
     def confirm_sign_in(self) -> None:
-        """With a profile, wait until the server has accepted this client's credentials, or else raise ConnectError."""
+        """With a profile or in a task, wait until the server has accepted this client's credentials, or raise ConnectError."""
         if self.profile is None:
+            if self.task:
+                with suppress(KazooException, OutcomeUnknown):  # kazoo sends a request only after its credentials were answered
+                    self.call(self.client.exists_async, "/")
+                self.check_admitted()
             return
         try:
             read_listeners_znode(self.client, self.profile.user, max(self.operation_timeout_s, REJECTION_S))
@@ -207,11 +213,12 @@ class ClientSession:
         return True
 
     def _on_state(self, state: str) -> None:
-        if self.client.client_state == KeeperState.AUTH_FAILED and self.uses_tls and not self.closed:
+        if self.client.client_state == KeeperState.AUTH_FAILED and (self.uses_tls or self.task) and not self.closed:
             # kazoo never connects again, so every wait for a connection must end.
-            self.rejection = str(rejected_error(self.profile.user if self.profile else "in auth="))
+            user = self.profile.user if self.profile else "in auth="
+            self.rejection = task_ended_reason(self.task) if self.task else str(rejected_error(user))
             if self._handler is not None and self._handler.was_established:
-                self._logger.warning("%s; then connect again", self.rejection)
+                self._logger.warning("%s" if self.task else "%s; then connect again", self.rejection)
             self._mark_closed()
         with self.changed:
             self.connected = state == KazooState.CONNECTED and not self.closed

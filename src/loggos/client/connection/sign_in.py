@@ -8,6 +8,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.serialization import GetData
 from kazoo.protocol.states import KeeperState
 
+from loggos.base.task_identity import rejection_in_task
 from loggos.client.errors import ConnectError
 from loggos.client.listener_discovery import LISTENERS
 
@@ -30,4 +31,5 @@ def read_listeners_znode(client: KazooClient, user: str, timeout_s: float) -> st
 
 def rejected_error(user: str) -> ConnectError:
     """Return the error for a wrong user or secret."""
-    return ConnectError(f"the cluster rejects the user {user} or its secret: check the profile, or ask for `loggos user rotate`")
+    reason = f"the cluster rejects the user {user} or its secret: check the profile, or ask for `loggos user rotate`"
+    return ConnectError(rejection_in_task() or reason)

@@ -8,6 +8,7 @@ import os
 from typing import Final
 
 from loggos.base.errors import ClientError
+from loggos.base.task_identity import rejection_in_task
 from loggos.client.errors import LockLost, OutcomeUnknown
 
 _ERRNOS: Final = {
@@ -81,6 +82,8 @@ def error_from_response(status: int, body: bytes, path: str) -> Exception:
         return RetriableError(reason)
     if name == "OutcomeUnknownException":
         return OutcomeUnknown(reason)
+    if name == "AuthenticationException":
+        reason = rejection_in_task() or reason
     if name == "LockLostException":
         return LockLost(reason)
     if reason.startswith("Path is not a file") or reason.rstrip(".").endswith("already exists as a directory"):

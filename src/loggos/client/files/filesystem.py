@@ -29,6 +29,7 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike, stringify_path
 
 from loggos.base.errors import ClientError
+from loggos.base.task_identity import own_task
 from loggos.base.users import hadoop_user
 from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, body_of, is_temporary
 from loggos.client.files.credentials import ProfileArgument, ProfileFile, choose_profile
@@ -116,7 +117,8 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
             user = self.profile.user
             usual_cluster = ",".join(self.profile.cluster)
         self.cluster = "" if webhdfs else cluster or os.environ.get("LOGGOS_CLUSTER") or usual_cluster
-        self.api = WebHdfs(_shared_nodes(self.cluster, webhdfs, timeout, self.profile), user or hadoop_user(), lock)
+        nodes = _shared_nodes(self.cluster, webhdfs, timeout, self.profile)
+        self.api = WebHdfs(nodes, user or hadoop_user(), lock, own_task(self.cluster))
         self._settings: dict[str, Any] = {"webhdfs": webhdfs, "user": self.api.user, "timeout": timeout, "lock": lock}
         self._settings["profile"] = chosen or False
 

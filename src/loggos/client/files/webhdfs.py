@@ -38,6 +38,7 @@ class WebHdfs:
     nodes: NodeSelector
     user: str
     lock: tuple[str, int] | None = None
+    task: int = 0  # the fleet's task that this process belongs to, whose end fences the writes
 
     def _request(
         self, method: str, op: str, path: str, options: dict[str, Any], body: RequestBody | None = None
@@ -49,6 +50,8 @@ class WebHdfs:
             if not self.nodes.is_loggos:  # it would ignore the lock
                 raise os_error(errno.ENOTSUP, path, "only Loggos enforces a lock on files, and this server is not Loggos")
             query["lock"], query["locktoken"] = self.lock
+        if self.task and method != "GET":
+            query["task"] = self.task
         if op in _REDIRECTED and self.nodes.is_loggos:
             query["data"] = True
         texts = {name: _text(value) for name, value in query.items() if value is not None}

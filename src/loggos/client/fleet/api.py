@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import msgspec
 
 from loggos.base.addresses import join_address
+from loggos.base.task_identity import task_submit_token
 from loggos.client.admin_api import (
     CALL_TIMEOUT_S,
     CONNECT_TIMEOUT_S,
@@ -165,7 +166,7 @@ class FleetClient:
             raise
         self._learn(hello["agents"])
         if self.profile is None:
-            self._credentials = read_token(hello["token_file"], peer)
+            self._credentials = task_submit_token(self.cluster) or read_token(hello["token_file"], peer)
         return connection
 
 

@@ -146,6 +146,7 @@ class RecordSender:
         self._producers: dict[tuple[str, int], PolledProducer] = {}  # by settings and batch size
         self._lookups: dict[str, TopicLookup] = {}  # by settings
         self._is_accepting = True
+        self.rejection = ""  # why the cluster rejects this client, if that is the reason for closing
         self._closed = threading.Event()
         self._work = threading.Event()
         self._thread = threading.Thread(target=self._maintain, name="loggos-topics-maintenance", daemon=True)
@@ -165,7 +166,7 @@ class RecordSender:
         """
         with self._lock:
             if not self._is_accepting:
-                raise TopicError(f"cannot send to {route.topic}: the cluster is closed")
+                raise TopicError(f"cannot send to {route.topic}: {self.rejection or 'the cluster is closed'}")
             if route.is_limit_outdated and not route.in_flight:
                 route.producer = None
             if route.producer is None:
@@ -191,6 +192,7 @@ class RecordSender:
             if left := route.in_flight + len(route.to_resend):
                 _logger.warning("closing with %d unacknowledged records for %s: they may be lost", left, route.topic)
         for producer in self._producers.values():
+            producer.stop_reason = self.rejection or producer.stop_reason
             producer.stop()
         for route in routes:
             _fail_records_to_resend(

@@ -43,7 +43,7 @@ class BrokerAccess:
         self._found: tuple[str, ...] = ()
         self._sender_class = sender
         self._sender: RecordSender | None = None
-        self._is_closed = False
+        self._closed_reason = ""
         self._lock = threading.Lock()
 
     def servers(self) -> str:
@@ -72,17 +72,18 @@ class BrokerAccess:
         Raises TopicError once closed.
         """
         with self._lock:
-            if self._is_closed:
-                raise TopicError("cannot send: the cluster is closed")
+            if self._closed_reason:
+                raise TopicError(f"cannot send: {self._closed_reason}")
             if self._sender is None:
                 self._sender = self._sender_class(self.servers)
             return self._sender
 
-    def close(self, timeout_s: float = FLUSH_S) -> None:
-        """Wait up to `timeout_s` for the records in flight, then stop the producers."""
+    def close(self, timeout_s: float = FLUSH_S, rejection: str = "") -> None:
+        """Wait up to `timeout_s` for the records in flight, then stop the producers. A `rejection` becomes their error."""
         with self._lock:
-            self._is_closed = True
+            self._closed_reason = self._closed_reason or rejection or "the cluster is closed"
         if self._sender is not None:
+            self._sender.rejection = self._sender.rejection or rejection
             self._sender.close(timeout_s)
 
 

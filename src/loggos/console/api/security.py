@@ -100,7 +100,7 @@ async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
     authorities = await _authorities_to_rotate(call)
     if len(authorities) == 1:
         created = create_authority(call.node.config.cluster, call.node.env.clock.wall_ms() / 1000)
-        authorities += (replace(created, generation=authorities[0].generation + 1),)
+        authorities += (replace(created, generation=authorities[0].generation + 1, inherited_keys=authorities[0].sealing_keys),)
     elif authorities[0].generation > authorities[1].generation:
         raise ApiError("an earlier rotation is almost complete: run `loggos secure rotate-ca --finish` first", 409)
     await _distribute(call, authorities)

@@ -86,6 +86,8 @@ async def remove_user(call: Call, arguments: Name) -> None:
 
 async def rotate_secret(call: Call, arguments: Rotation) -> dict[str, str]:
     """Give a user another secret, and return it."""
+    if call.principal.task:  # or its password, which ends with the task, could be exchanged for a lasting one
+        raise ApiError("a task of the fleet cannot rotate secrets: use the profile of a user", 403)
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
     keep_id = call.principal.credential if arguments.keep_own and call.principal.name == arguments.name else None
     command = RotateSecret(arguments.name, make_credential(arguments.name, secret), arguments.keep_old, keep_id)

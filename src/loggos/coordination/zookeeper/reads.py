@@ -21,9 +21,10 @@ from loggos.base.errors import ClientError, FrameError, OverloadedError
 from loggos.base.ids import SessionId
 from loggos.base.limits import MULTI_READ_BYTES_MAX, MULTI_READS_MAX
 from loggos.coordination.acl import DIGEST, OPEN_ACL, READ_ACL, Identities, permits
+from loggos.coordination.client_connection import ClientConnection
 from loggos.coordination.config_watch import config_version
 from loggos.coordination.paths import CONFIG, LISTENERS, QUOTA, QUOTA_STATS, ROOT
-from loggos.coordination.service import ClientConnection, CoordinationService
+from loggos.coordination.service import CoordinationService
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
 from loggos.coordination.watches import (
     CHILD,

@@ -12,7 +12,8 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from loggos.base.errors import FrameError
-from loggos.coordination.acl import DIGEST, IP, SUPER
+from loggos.base.task_identity import parse_task
+from loggos.coordination.acl import DIGEST, IP, SUPER, TASK
 from loggos.coordination.zookeeper import reads
 from loggos.coordination.zookeeper.close_events import AUTHENTICATION_FAILED
 from loggos.coordination.zookeeper.codec import (
@@ -134,6 +135,8 @@ def authenticated_ids(frame: bytes, address: str, super_digest: bytes | None) ->
     scheme, secret = reader.buffer(), reader.buffer()
     if scheme == IP:
         return [(IP, address.encode("ascii", "replace"))]
+    if scheme == TASK and parse_task(secret.decode("ascii", "replace")):
+        return [(TASK, secret)]
     if scheme != DIGEST:
         return []
     identity = digest_id(secret)

@@ -18,7 +18,7 @@ from typing import Final
 from loggos.base.errors import NotReadyError
 from loggos.base.ids import SessionId
 from loggos.base.limits import AUTH_IDS_PER_CONNECTION_MAX, JUTE_FRAME_BYTES_MAX
-from loggos.coordination.acl import DIGEST, IP, SASL, SUPER, Identities
+from loggos.coordination.acl import DIGEST, IP, SASL, SUPER, TASK, Identities
 from loggos.coordination.commands import NO_SESSION, Attached
 from loggos.coordination.path_rights import PathRights
 from loggos.coordination.service import CoordinationService
@@ -263,7 +263,9 @@ class SecuredConnection(ZooKeeperConnection):
 
         The other auth requests and the watches that the client sent before it signed in are applied too.
         """
-        self._add_identities(xid, [*self.user_identities(), *self._early_identities])
+        # The task comes first: if it has ended meanwhile, that ends the session and is the reply to the sign-in.
+        task = [(TASK, b"%d" % self.principal.task)] if self.principal.task else []
+        self._add_identities(xid, [*task, *self.user_identities(), *self._early_identities])
         for request in self._early_watches:
             self._queue_read(*request)
         self._early_identities.clear()
@@ -399,7 +401,7 @@ class SecuredHandshake(Handshake):
             connection.session = result.session
             connection.begin()
             owner = connection.owner
-            if owner not in ("", NODE_USER) and owner not in connection.access.users.users:
+            if owner not in ("", NODE_USER) and not connection.access.users.has_user(owner):
                 self._must_end_session = True  # or a removed user could keep its locks by reconnecting
             elif owner and self._must_end_session:
                 # The client has not proven to be the owner. It gets the reply for an expired session, which is left to time out.

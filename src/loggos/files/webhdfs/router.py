@@ -155,6 +155,8 @@ class WebHdfsServer:
         self.calls[call.op] += 1
         began_s = self._monotonic()
         try:
+            if method != "GET" and (call.by.token or "task" in call.params):
+                await self._fence_by_task(call)
             if method != "GET" and ("lock" in call.params or "locktoken" in call.params):
                 await self._fence(call)
             if by_id := _BY_ID.fullmatch(call.path):
@@ -165,6 +167,14 @@ class WebHdfsServer:
             return await operation(call)
         finally:
             self.durations[call.op].observe(self._monotonic() - began_s)
+
+    async def _fence_by_task(self, call: WebHdfsCall) -> None:
+        """Make the request's changes depend on the fleet's task that the client has signed in as, or else names."""
+        token = call.by.token or -call.number("task", 0, 1)
+        if token not in self._files.machine.bound_locks:
+            await self._files.read_barrier()  # the task may just have been admitted
+            self._files.machine.check_lock(token)
+        call.by = replace(call.by, token=token)
 
     async def _fence(self, call: WebHdfsCall) -> None:
         if not (token := call.number("locktoken", 0, 1)):

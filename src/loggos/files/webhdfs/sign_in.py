@@ -84,7 +84,7 @@ class Sessions:
         except NotReadyError as error:
             raise FilesError(ErrorKind.RETRY, f"Cannot sign in: {error}") from None
         groups = (*principal.roles, SUPERGROUP if principal.is_admin else GRANT_HOLDERS)
-        caller = Caller(principal.name, groups, principal.is_admin, address=client.host)
+        caller = Caller(principal.name, groups, principal.is_admin, -principal.task, address=client.host)
         grants = None if principal.is_unrestricted else PathGrants(principal)
         valid_until_ms = min(self._clock.wall_ms() + SIGN_IN_REUSE_MS, attempt.expires_ms)
         return self._begin(connection, Session(client, principal, caller, grants, credentials, valid_until_ms))

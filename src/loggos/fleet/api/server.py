@@ -38,6 +38,7 @@ from loggos.node.http_server import (
 from loggos.node.origin_check import OriginCheck
 from loggos.security.access import SignInError
 from loggos.security.basic_auth import parse_basic
+from loggos.security.credentials import hash_secret
 from loggos.security.fleet_token import TOKEN_FILE, create_token
 from loggos.security.grants import Principal
 
@@ -144,7 +145,9 @@ class FleetApiServer:
         access = self._access
         if not access.is_enabled:
             has_token = bool(self._token) and hmac.compare_digest(request.authorization.encode(), self._token.encode())
-            if right in (FleetRight.LOGS, FleetRight.SUBMIT) and not has_token:
+            login = access.users.task_logins.find(hash_secret(request.authorization.removeprefix("Bearer ").encode()))
+            is_submitting_task = login is not None and login.may_submit
+            if right in (FleetRight.LOGS, FleetRight.SUBMIT) and not (has_token or is_submitting_task):
                 access.record_denial(access.anonymous, f"{right.name.lower()} fleet", request.path, request.client)
                 path = self._directory / TOKEN_FILE
                 raise FleetApiError(f"on a cluster without users this needs the token in {path}: run it as the node's user", 403)

@@ -1,17 +1,21 @@
-"""The handlers that store and remove secrets. They see only ciphertext."""
+"""The handlers that store and remove secrets, and admit tasks. They see only ciphertext and digests."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from loggos.base.events import TaskAdmitted
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.bounds import SEALED_BYTES_MAX, SECRETS_MAX, clipped
-from loggos.fleet.commands import RemoveSecret, SetSecret
+from loggos.fleet.commands import Admit, RemoveSecret, SetSecret
 from loggos.fleet.handlers.revisions import RevisionSteps
 from loggos.fleet.table_rows import Secret
 from loggos.fleet.validation import NAME_RULE, is_name
 from loggos.fleet.workloads import SecretRef, WorkloadSpec
+from loggos.security.grants import ADMIN_ROLE
+from loggos.security.state_machine import NODE_USER
+from loggos.security.task_logins import WORKLOAD_SUFFIX
 
 
 def _receives(spec: WorkloadSpec, name: str) -> bool:
@@ -20,6 +24,22 @@ def _receives(spec: WorkloadSpec, name: str) -> bool:
 
 class SecretHandlers(RevisionSteps):
     """A version of a secret is kept while it is the current one, or a revision refers to it."""
+
+    def _admit(self, command: Admit, index: Index, stamps: Stamps) -> int:
+        """Let the other state machines accept a task until `TaskEnded`. They keep its login; no row changes here."""
+        self._require_agent(command.node, command.epoch)
+        task = self._require_task(command.task)
+        if not task.holds_room or (task.node, task.epoch) != (command.node, command.epoch):
+            raise CommandRejectedError(f"task {task.id} has ended, or this agent has not adopted it")
+        revision = self.revisions[task.workload, task.revision]
+        spec, submitter = revision.spec, revision.user
+        user, roles = task.workload + WORKLOAD_SUFFIX, spec.roles
+        if spec.is_run_as_submitter and submitter == NODE_USER:  # only the nodes may have that name
+            roles = (ADMIN_ROLE,)
+        elif spec.is_run_as_submitter and submitter:
+            user = submitter
+        self.emit(TaskAdmitted(task.id, user, command.verifier, roles, submitter, spec.may_submit))
+        return 0
 
     def _set_secret(self, command: SetSecret, index: Index, stamps: Stamps) -> int:
         name = command.name
@@ -31,7 +51,7 @@ class SecretHandlers(RevisionSteps):
         if version == 1 and len({secret.name for secret in self.secrets}) >= SECRETS_MAX:
             raise CommandRejectedError(f"the fleet can hold {SECRETS_MAX} secrets: remove some")
 
-        self.secrets.put(Secret(name, version, command.sealed, clipped(command.user), stamps.wall_ms))
+        self.secrets.put(Secret(name, version, command.sealed, clipped(command.user), stamps.wall_ms, command.is_temporary))
         for workload in list(self.workloads):
             current = self.revisions[workload.name, workload.revision]
             if _receives(current.spec, name) and not workload.is_stopped and not current.spec.is_temporary:

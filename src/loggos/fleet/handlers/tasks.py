@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from loggos.base.events import TaskEnded
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX, backoff_ms, clipped
@@ -29,10 +30,12 @@ class TaskHandlers(RevisionSteps):
     """Every task ends in `end_task`."""
 
     def end_task(self, task: Task, exit: Exit, index: Index, stamps: Stamps) -> None:
-        """End a task, which frees its room and lets a successor start."""
+        """End a task, which frees its room, fences its writes and lets a successor start."""
         exit = replace(exit, detail=clipped(exit.detail), wall_ms=exit.wall_ms or stamps.wall_ms)
         ended = _entered(task, TaskState.ENDED, index, stamps)
         self.tasks.put(replace(ended, exit=exit, is_ready=False, doubted_ms=0, released_by=()))
+        if task.epoch:  # or it was never admitted
+            self.emit(TaskEnded(task.id))
 
     # --- creating and placing ------------------------------------------------------------------------------------------------
 
@@ -244,8 +247,8 @@ class TaskHandlers(RevisionSteps):
                 self.runs.drop(run.id)
         workload = self.workloads[name]
         if workload.is_removed and not self.tasks_by_workload.count(name) and not self.runs_by_workload.count(name):
-            for key in self.revisions_by_workload.of(name):
-                self.revisions.drop(key)
+            dropped = [self.revisions.drop(key) for key in self.revisions_by_workload.of(name)]
+            self._drop_temporary_secrets({secret.name for revision in dropped for secret in revision.spec.secrets})
             for change in self.changes_by_workload.of(name):
                 self.changes.drop(change)
             self.workloads.drop(name)
@@ -253,3 +256,11 @@ class TaskHandlers(RevisionSteps):
             self._trim_revisions(name)
             self.workloads.put(workload)  # so that the controller looks at it again: the keys of dropped rows do not name it
         return 0
+
+    def _drop_temporary_secrets(self, names: set[str]) -> None:
+        """Drop those of the named secrets that are temporary, and that no revision receives."""
+        keys = [key for name in sorted(names) for key in self.secrets_by_name.of(name) if self.secrets[key].is_temporary]
+        received = {secret.name for revision in self.revisions for secret in revision.spec.secrets} if keys else set()
+        for key in keys:
+            if key[0] not in received:
+                self.secrets.drop(key)

@@ -21,6 +21,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.protocol.states import KeeperState
 from kazoo.security import ACL, make_acl
 
+from loggos.base.task_identity import own_task, task_auth, task_ended_reason
 from loggos.jobs.limits import CLUSTER_TIMEOUT_S, POLL_INTERVAL_S
 from loggos.jobs.records import JobError
 from loggos.security.kazoo_tls import AdmissionCheck, check_times, kazoo_options
@@ -49,7 +50,7 @@ class ClusterBackend:
         self._profile = find_profile(profile)
         self._acl: tuple[str, list[ACL]] | None = None  # the job that was last written to, and the ACL of its znode
         self._is_refused = False
-        options = kazoo_options(self._profile) if self._profile else {}
+        options = kazoo_options(self._profile) if self._profile else {"auth_data": task_auth(cluster)}
         try:
             self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET, **options)
         except ValueError:
@@ -84,6 +85,8 @@ class ClusterBackend:
         self._is_refused |= self._client.client_state == KeeperState.AUTH_FAILED
 
     def _check_not_refused(self) -> None:
+        if self._is_refused and (task := own_task(self.cluster)):
+            raise JobError(task_ended_reason(task)) from None
         if self._is_refused and self._profile:
             what = f"the cluster at {self.cluster} refused the secret of {self._profile.user}"
             raise JobError(f"{what}: check the profile, or ask for `loggos user rotate`") from None

@@ -41,6 +41,7 @@ from loggos.streams.kafka import (
 from loggos.streams.kafka.apis import Api, DeferredResponse, Request, Response
 from loggos.streams.kafka.connection import KafkaConnection, RawRequest
 from loggos.streams.kafka.memory_budget import MemoryBudget
+from loggos.streams.kafka.task_connections import TaskConnections
 from loggos.streams.kafka.throttling import RequestThrottler
 
 logger = logging.getLogger(__name__)
@@ -106,6 +107,7 @@ class KafkaServer:
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
         self.unanswered = Counter[str]()  # requests that ended their connection, by API
         self._numbers = count(1)
+        self._task_connections = TaskConnections(broker)
         self.budget = budget or MemoryBudget()
 
     def connection(self) -> KafkaConnection:
@@ -215,6 +217,7 @@ class KafkaServer:
     # --- ApiVersions ------------------------------------------------------------------------------------------------------------
 
     def _api_versions(self, broker: Broker, decoded: Request) -> Response:
+        self._task_connections.admit(decoded.connection, decoded.client)  # every connection begins with this request
         return {"api_keys": [self._advertised_versions(self._served[key]) for key in sorted(self._served)], **FEATURES}
 
     def _advertised_versions(self, served: ServedApi) -> dict[str, int]:

@@ -1,0 +1,1 @@
+"""What tasks receive in $LOGGOS_SECRETS: the secrets that users have set, and credentials of their own."""

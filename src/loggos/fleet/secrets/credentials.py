@@ -1,0 +1,59 @@
+"""The launch step that admits a task to the cluster, and on a secured node gives it a profile with a password of its own.
+
+Only the password's digest is committed. The step runs only while the runner does not have the task, so a running task keeps its
+password when its agent restarts. If the step runs again, the earlier password stays valid too (security/task_logins.py).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from loggos.base.task_identity import PROFILE_FILE, SUBMIT_TOKEN_FILE
+from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.commands import Admit
+from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.table_rows import Task
+from loggos.fleet.workloads import WorkloadSpec
+from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+
+class TaskCredentials:
+    """Admits the tasks of one agent. `trusted_cas()` returns the PEM that clients trust, and is None without security."""
+
+    def __init__(self, context: AgentContext, trusted_cas: Callable[[], str] | None) -> None:
+        self._context = context
+        self._trusted_cas = trusted_cas
+
+    async def admit(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
+        """Commit the task's admission, and add its profile to the launch. This is a launch step."""
+        context = self._context
+        if self._trusted_cas is None and not spec.may_submit:
+            await self._commit(task, b"")
+            return launch
+        password = format_secret(context.env.entropy.token(SECRET_BYTES))
+        await self._commit(task, hash_secret(password.encode()))
+        if self._trusted_cas is None:  # the password stands in for the node's token (safety rule F11)
+            return dataclasses.replace(launch, files={**launch.files, SUBMIT_TOKEN_FILE: password.encode()})
+        from loggos.security.profile import Profile  # imported late: it needs `ssl`
+
+        login = context.access.users.task_logins.table.get(task.id)
+        if login is None:
+            raise LaunchError("the user who submitted it has been removed: submit it again as another user")
+        consoles = (context.config.console_address,) if context.config.console_address else ()
+        profile = Profile(tuple(context.client_addresses()), consoles, login.user, password, self._trusted_cas())
+        files = {**launch.files, PROFILE_FILE: profile.to_toml().encode()}
+        path = Layout(Path(context.section.directory)).secrets(task.id) / PROFILE_FILE
+        return dataclasses.replace(launch, files=files, environment={"LOGGOS_PROFILE": str(path), **launch.environment})
+
+    async def _commit(self, task: Task, verifier: bytes) -> None:
+        outcome = await self._context.propose(Admit(self._context.config.id, self._context.epoch, task.id, verifier))
+        if outcome is None or not outcome.is_done:
+            reason = outcome.reason if outcome is not None else "the cluster has no leader"
+            raise LaunchError(f"cannot give the task its credentials: {reason}", is_passing=True)
