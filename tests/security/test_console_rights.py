@@ -19,7 +19,7 @@ CALLERS = ("nobody", "user", "monitor", "admin")  # each may do more than the on
 # The first caller that is admitted, stated independently of the server's tables.
 ROUTE_CALLERS = {
     "nobody": "members/authorities members/probe members/join",
-    "user": "security/client-settings",
+    "user": "security/client-settings security/listeners",
     "monitor": "members/list members/progress",
     "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list
         members/drain members/cancel-drain members/remove members/token members/revoke-tokens erase/key erase/find erase/file

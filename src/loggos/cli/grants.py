@@ -23,6 +23,7 @@ RESOURCES: Final = {
     "streams": (ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID),
     "files": (ResourceType.FILE,),
     "jobs": (ResourceType.ZNODE,),
+    "fleet": (ResourceType.FLEET,),
     "topics": (ResourceType.TOPIC,),
     "groups": (ResourceType.GROUP,),
     "transactions": (ResourceType.TRANSACTIONAL_ID,),
@@ -35,6 +36,7 @@ _SHORTHANDS: Final[dict[str, dict[ResourceType, tuple[Operation, ...]]]] = {
     "read": {
         ResourceType.ZNODE: _READ,
         ResourceType.FILE: _READ,
+        ResourceType.FLEET: _READ,
         ResourceType.GROUP: _READ,
         ResourceType.TOPIC: (Operation.READ, Operation.DESCRIBE_CONFIGS),
         ResourceType.CLUSTER: (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS),
@@ -44,7 +46,11 @@ _SHORTHANDS: Final[dict[str, dict[ResourceType, tuple[Operation, ...]]]] = {
         ResourceType.FILE: _CHANGE,
         ResourceType.TOPIC: (Operation.WRITE, Operation.DESCRIBE_CONFIGS),
         ResourceType.TRANSACTIONAL_ID: (Operation.WRITE,),
+        ResourceType.FLEET: (Operation.WRITE,),
     },
+    "view": {ResourceType.FLEET: (Operation.DESCRIBE,)},
+    "logs": {ResourceType.FLEET: _READ},
+    "submit": {ResourceType.FLEET: (Operation.WRITE,)},
 }
 
 Subject = Annotated[str, Argument(metavar="WHO", help="A user, role:ROLE, or * for every user")]
@@ -52,7 +58,11 @@ Service = Annotated[str, Argument(metavar="SERVICE", help=f"One of: {', '.join(R
 Prefix = Annotated[str, Argument(metavar="[PREFIX]", help="A path, or the start of a name; * for all. Not for jobs and cluster")]
 Operations = Annotated[
     list[str] | None,
-    Option("--op", metavar="NAME", help="read, write, create, delete, alter, describe, or another of Kafka's [default: all]"),
+    Option(
+        "--op",
+        metavar="NAME",
+        help="read, write, create, delete, alter, describe, or another of Kafka's. For fleet: view, logs, submit [default: all]",
+    ),
 ]
 Exact = Annotated[bool, Option("--exact", help="Match only this name, not those that begin with it")]
 Deny = Annotated[bool, Option("--deny", help="A grant that forbids the operations, whatever others allow")]
@@ -148,11 +158,14 @@ def grant(
     """Allow a user or a role to use a service.
 
     `streams` stands for the topics, consumer groups and transactional ids with the prefix. The grant also applies to clients
-    that are connected.
+    that are connected. `fleet` stands for the services, tasks, queues and secrets with the prefix; whoever may submit them
+    can run any code on the nodes.
 
     Example: loggos grant alice streams orders
 
     Example: loggos grant role:analysts files /data --op read
+
+    Example: loggos grant alice fleet shop- --op logs,submit
     """
     grants = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
     api = secured_admin_client(profile, console, secrets)

@@ -25,6 +25,7 @@ from loggos.cli.process_setup import SERVER_COMMANDS, Command
 
 _CLUSTER, _DATA, _PLANNING = "Run a cluster", "Use a cluster", "Plan capacity"
 _SECURITY = "Control access"
+_FLEET = "Run services and tasks"
 COMMANDS: Final = (
     Command("up", _CLUSTER, "Start a cluster on this machine.", "loggos.cli.cluster:up"),
     Command("init", _CLUSTER, "Start a secured cluster that other machines can join.", "loggos.cli.setup_commands:init"),
@@ -42,6 +43,8 @@ COMMANDS: Final = (
     Command("erase", _DATA, "Erase a key or a deleted file from the disks of all nodes.", "loggos.cli.erase:erase_app"),
     Command("job", _DATA, "Run and manage MapReduce jobs.", "loggos.cli.job.main:job_app"),
     Command("hadoop", _DATA, "Stand in for the `hadoop` command in scripts and mrjob.", "loggos.cli.job.hadoop:hadoop_app"),
+    Command("run", _FLEET, "Run a command on the cluster, and show its output.", "loggos.cli.fleet.run:run"),
+    Command("fleet", _FLEET, "Deploy, inspect and change services and tasks.", "loggos.cli.fleet:fleet_app"),
     Command("user", _SECURITY, "Manage users, and write their profiles.", "loggos.cli.users:user_app"),
     Command("grant", _SECURITY, "Allow a user or a role to use a service.", "loggos.cli.grants:grant"),
     Command("revoke", _SECURITY, "Remove grants of a user or a role.", "loggos.cli.grants:revoke"),
@@ -50,7 +53,6 @@ COMMANDS: Final = (
     Command("client-config", _SECURITY, "Print the settings for a stock client.", "loggos.cli.client_config:client_config"),
     Command("secure", _SECURITY, "Secure a running cluster, and rotate its CA.", "loggos.cli.secure:secure_app"),
     Command("plan", _PLANNING, "Size a cluster, forecast load and choose services.", "loggos.cli.plan:plan_app"),
-    Command("fleet", _PLANNING, "Compare scheduling policies on a workload trace.", "loggos.cli.fleet:fleet_app"),
 )
 _WRITE_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 

@@ -72,8 +72,10 @@ class AgentProcess(NodeChild):
     def components(self, agent: Agent) -> list[object]:
         """Build the components that use only the agent's context, and so also run in the simulator."""
         from loggos.fleet.agent.placer import Placer
+        from loggos.fleet.api.logs import LogApi
+        from loggos.fleet.api.workloads import WorkloadApi
 
-        return [Placer(agent)]
+        return [Placer(agent), WorkloadApi(agent), LogApi(agent)]
 
     # --- the host ---------------------------------------------------------------------------------------------------------------
 

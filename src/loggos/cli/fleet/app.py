@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from loggos.cli.fleet.changes import apply, revert, scale, stop
+from loggos.cli.fleet.inspection import logs, ls, show, why
+from loggos.cli.fleet.run import start
 from loggos.cli.fleet.whatif import whatif
 from loggos.cli.framework import command_group
 
@@ -13,4 +16,8 @@ def fleet() -> None:
     """Do nothing. Without this callback, Typer would run a group's only command without its name."""
 
 
+for command in (apply, scale, revert, start, stop):
+    fleet_app.command(rich_help_panel="Change")(command)
+for view in (ls, show, why, logs):
+    fleet_app.command(rich_help_panel="Inspect")(view)
 fleet_app.command(rich_help_panel="Plan")(whatif)

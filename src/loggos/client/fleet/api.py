@@ -48,6 +48,7 @@ class FleetClient:
         self.cluster = cluster or ",".join(profile.cluster if profile is not None else ())
         self.profile = profile
         self.agents = list(agents)  # in the order in which they are tried
+        self.has_connected = False  # until then, no call has had an effect
         self._nodes = split_cluster(self.cluster) if self.cluster or not agents else []
         self._context = profile.ssl_context() if profile is not None else None
         self._connection: http.client.HTTPConnection | None = None
@@ -164,6 +165,7 @@ class FleetClient:
         except (OSError, OutcomeUnknown, AdminError):
             connection.close()
             raise
+        self.has_connected = True
         self._learn(hello["agents"])
         if self.profile is None:
             self._credentials = task_submit_token(self.cluster) or read_token(hello["token_file"], peer)

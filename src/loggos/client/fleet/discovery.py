@@ -8,7 +8,8 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.addresses import join_address, split_address
-from loggos.base.errors import ConfigError
+from loggos.base.errors import ConfigError, LoggosError
+from loggos.client.admin_api import AdminClient
 from loggos.client.listener_discovery import read_listeners
 from loggos.security.tls_errors import NEEDS_PROFILE, TLS_ALERT
 
@@ -36,6 +37,8 @@ def split_cluster(cluster: str) -> list[tuple[str, int]]:
 def find_agent(host: str, port: int, profile: Profile | None) -> str:
     """Return the address of the agent of the node with this ZooKeeper address. Raises OSError with the reason."""
     text = _read_configuration(host, port) if profile is None else read_listeners(host, port, profile, TIMEOUT_S, TIMEOUT_S)
+    if not text and profile is not None and (agent_port := _ask_console(host, port, profile)):
+        return join_address(host, agent_port)
     settings = dict(line.partition("=")[::2] for line in text.splitlines())
     if not settings.get("fleet", "").rpartition(":")[2].isdecimal():
         if "clientPort" in settings:
@@ -45,6 +48,15 @@ def find_agent(host: str, port: int, profile: Profile | None) -> str:
         raise OSError(errno.EPROTO, "the port does not speak the ZooKeeper protocol: `loggos status` lists the addresses")
     agent_host, agent_port = split_address(settings["fleet"])
     return join_address(host if profile is not None else _loopback_of(agent_host), agent_port)
+
+
+def _ask_console(host: str, port: int, profile: Profile) -> int:
+    """Return the agent's port of a secured node that has no quorum, and so grants no ZooKeeper session, or 0."""
+    own = [console for node, console in zip(profile.cluster, profile.consoles, strict=False) if node == join_address(host, port)]
+    try:
+        return int(AdminClient(own, profile).call("security/listeners").get("fleet", 0)) if own else 0
+    except LoggosError:
+        return 0
 
 
 def _read_configuration(host: str, port: int) -> str:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from loggos.app.access import NodeTls
 from loggos.app.security_reports import CONTROL, ProcessId, ProcessReport
+from loggos.app.services.registry import client_ports
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.console.api.members import list_members
 from loggos.console.api.users import change_and_audit
@@ -93,6 +94,11 @@ async def client_settings(call: Call, arguments: Arguments) -> dict[str, Any]:
     return {"ca": ca, "nodes": nodes}
 
 
+async def listeners(call: Call, arguments: Arguments) -> dict[str, int]:
+    """Return this node's ports for clients, by protocol. Unlike the ZooKeeper port, the console tells them without a quorum."""
+    return client_ports(call.node.config.services)
+
+
 async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
     """Make all nodes trust a further CA, which does not sign yet. Return the certificates that clients must trust."""
     from loggos.security.certificates import create_authority
@@ -155,6 +161,7 @@ ROUTES: Final = {
     "security/status": Route(Right.ADMIN, Arguments, show_status),
     "security/enforce": Route(Right.ADMIN, Step, enforce),
     "security/client-settings": Route(Right.USER, Arguments, client_settings),
+    "security/listeners": Route(Right.USER, Arguments, listeners),
     "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
     "security/finish-rotation": Route(Right.ADMIN, Step, finish_rotation),
 }

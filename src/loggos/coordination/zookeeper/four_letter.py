@@ -70,7 +70,9 @@ def answer(server: ServerView, word: bytes) -> bytes:
     if handler is None or name not in options.words or is_closed:
         return f"{name} is not executed because it is not in the whitelist.\n".encode()
     if handler in _NEED_SERVICE and not server.service.is_serving():
-        return NOT_SERVING.encode()
+        # The fleet serves reads without a quorum, so its clients must still be able to find it.
+        fleet = [f"{key}={value}\n" for key, value in options.configuration if key == "fleet" and handler is conf]
+        return "".join([NOT_SERVING, *fleet]).encode()
     return handler(server).encode()
 
 

@@ -23,6 +23,15 @@ class WorkloadHandlers(RevisionSteps):
     # --- apply ---------------------------------------------------------------------------------------------------------------
 
     def _apply(self, command: Apply, index: Index, stamps: Stamps) -> int:
+        specs = self.checked_specs(command)
+        for queue in command.queues:
+            self.queues.put(queue)
+        for spec in specs:
+            self._apply_spec(spec, command.user, index, stamps)
+        return int(index)
+
+    def checked_specs(self, command: Apply) -> list[WorkloadSpec]:
+        """Return the specifications as they would be stored, or raise CommandRejectedError. This changes nothing."""
         if len(command.specs) > APPLY_SPECS_MAX or len(command.queues) > QUEUES_MAX:
             raise CommandRejectedError(f"at most {APPLY_SPECS_MAX} workloads and {QUEUES_MAX} queues can be applied at once")
         queues = self._checked_queues(command.queues)
@@ -35,12 +44,7 @@ class WorkloadHandlers(RevisionSteps):
             self._check_spec(spec, queues, given)
         specs = [self._pinned(spec) for spec in command.specs]
         self._check_routes(specs)
-
-        for queue in command.queues:
-            self.queues.put(queue)
-        for spec in specs:
-            self._apply_spec(spec, command.user, index, stamps)
-        return int(index)
+        return specs
 
     def _checked_queues(self, given: Sequence[QueueSpec]) -> dict[str, QueueSpec]:
         queues = {queue.name: queue for queue in (*self.queues, *given)}

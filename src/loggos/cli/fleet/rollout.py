@@ -1,0 +1,113 @@
+"""Shows workloads as they move to their wanted state, and tells whether they got there."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.fleet import text
+from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS, last_lines
+from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
+from loggos.fleet.api.views import Finding, Listing, Status
+from loggos.fleet.workloads import PROXY
+
+GOOD: Final = ("ready", "succeeded", "scheduled")
+_FINAL: Final = (*GOOD, "failed", "reverted", "stopped", "stopping")
+
+
+class Progress:
+    """Prints states: on a terminal as a table that is redrawn, and elsewhere as one line for each change."""
+
+    def __init__(self) -> None:
+        self._shown: dict[str, str] = {}
+        self._lines = 0  # of the table on the terminal
+
+    def show(self, statuses: Sequence[Status]) -> None:
+        """Print what has changed."""
+        rows = [(each.name, each.state, text.progress(each), _note(each)) for each in statuses]
+        if sys.stdout.isatty() and os.environ.get("TERM") != "dumb" and 0 < len(rows) < shutil.get_terminal_size().lines - 1:
+            lines = ["", *text.table(("name", "state", "progress", "note"), rows)]
+            erase = f"\x1b[{self._lines}F\x1b[J" if self._lines else ""
+            print(f"{erase}\x1b[?7l" + "\n".join(lines) + "\x1b[?7h", flush=True)  # without wrapping, so that the count holds
+            self._lines = len(lines)
+            return
+        for name, *cells in rows:
+            line = text.one_line(f"{name}: {'; '.join(filter(None, cells))}")
+            if self._shown.get(name) != line:
+                self._shown[name] = line
+                print(line, flush=True)
+
+
+def _note(status: Status) -> str:
+    findings = [each for each in status.findings if each.is_problem or each.kind in ("starting", "draining", "stopping")]
+    return findings[0].what if findings and status.state not in GOOD else ""
+
+
+def watch(
+    api: FleetClient, names: Iterable[str], is_done: Callable[[Status], bool], timeout_s: float, progress: Progress | None
+) -> list[Status]:
+    """Return the states of those workloads that exist, once each `is_done`, or after `timeout_s` unless that is 0."""
+    deadline_s = time.monotonic() + (timeout_s or float("inf"))
+    names = list(names)
+    version = 0
+    while names:
+        wait_ms = int(min(max(deadline_s - time.monotonic(), 0) * 1000, WAIT_MS))
+        listing = msgspec.convert(api.call("fleet.list", retry_s=OUTAGE_S, names=names, after=version, wait_ms=wait_ms), Listing)
+        if progress is not None and listing.version != version:
+            progress.show(listing.workloads)
+        version = listing.version
+        if (listing.is_current and all(map(is_done, listing.workloads))) or time.monotonic() >= deadline_s:
+            return list(listing.workloads)
+        if not listing.is_current:
+            time.sleep(RETRY_PAUSE_S)  # The rows may be from before the change, and the same again at once.
+    return []
+
+
+def await_rollout(api: FleetClient, revisions: Mapping[str, int], timeout_s: float, as_json: bool) -> list[Status]:
+    """Show a rollout to these revisions, by workload, until it has ended. Return the states, and print the causes of failure."""
+    statuses = watch(api, revisions, _has_settled, timeout_s, None if as_json else Progress())
+    for status in statuses if not as_json else ():
+        if _verdict(status, revisions[status.name]):
+            print(f"\n{text.headline(status)}")
+            explain(api, status.name, [each for each in status.findings if each.is_problem] or status.findings)
+    return statuses
+
+
+def _has_settled(status: Status) -> bool:
+    return status.kind == "schedule" or (status.state in _FINAL and not (status.state == "ready" and status.surplus))
+
+
+def require_success(statuses: Sequence[Status], revisions: Mapping[str, int]) -> None:
+    """Raise CommandError unless each workload is ready, or has succeeded, in the revision that it should have."""
+    verdicts = {status.name: _verdict(status, revisions[status.name]) for status in statuses}
+    verdicts |= {name: "was removed" for name in revisions if name not in verdicts and name != PROXY}  # which may be hidden
+    if problems := [f"{name} {verdict}" for name, verdict in verdicts.items() if verdict]:
+        sys.stdout.flush()
+        raise CommandError(Situation.NEGATIVE_RESULT, "; ".join(problems))
+
+
+def _verdict(status: Status, revision: int) -> str:
+    """Return how a workload has failed to reach a revision, or ""."""
+    if status.state in ("reverted", "reverting"):
+        return f"failed in revision {status.failed_revision}, and stays at revision {status.revision}"
+    if status.state not in _FINAL and status.kind != "schedule":
+        return f"is still {status.state} after --timeout, and keeps trying"
+    if status.state not in GOOD and status.kind != "schedule":  # whose state is that of a run, for which nobody waits
+        return "failed" if status.state == "failed" else "was stopped"
+    return "" if status.revision == revision else f"was changed to revision {status.revision} meanwhile"
+
+
+def explain(api: FleetClient, name: str, findings: Sequence[Finding]) -> None:
+    """Print findings, each with the last lines of the task that shows its cause."""
+    shown: set[int] = {0}
+    for finding in findings:
+        output = last_lines(api, name, finding.log_task) if finding.log_task not in shown else []
+        shown.add(finding.log_task)
+        print("", *text.finding_lines(finding, output), sep="\n")

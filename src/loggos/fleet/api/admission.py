@@ -1,0 +1,56 @@
+"""Decides whether a specification may be submitted: the submitter must have its roles, and some node must be able to hold it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from loggos.fleet.api.calls import Call, FleetApiError, FleetRight
+from loggos.fleet.api.rights import require
+from loggos.fleet.api.views import Refusal
+from loggos.fleet.table_rows import FleetNode
+from loggos.fleet.workloads import WorkloadSpec
+from loggos.security.access import AccessControl
+
+# The key of a fleet file, the field of Resources and of NodeOffer, and how an amount is written.
+_RESOURCES: Final = (
+    ("cpu", "cpu_milli", lambda milli: f"{milli / 1000:g} cores"),
+    ("memory", "memory_mib", lambda mib: f"{mib:,} MiB"),
+    ("gpus", "gpus", lambda count: f"{count} GPUs"),
+)
+
+
+def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> None:
+    """Raise FleetApiError if a specification would give its tasks a role or a secret that the caller could not use (F11)."""
+    for name in (spec.name, *(secret.name for secret in spec.secrets), *filter(None, [spec.parent])):
+        require(access, call, FleetRight.SUBMIT, name)
+    principal = call.principal
+    lacking = [] if principal.is_unrestricted else [role for role in spec.roles if role not in principal.roles]
+    if lacking:
+        access.record_denial(principal, "submit role", lacking[0], call.client)
+        raise FleetApiError(
+            f"{spec.name} runs with the role {lacking[0]}, which user {principal.name} does not have: "
+            "remove it from roles, or ask an administrator for it",
+            403,
+        )
+
+
+def impossible_resources(specs: Iterable[WorkloadSpec], nodes: Sequence[FleetNode]) -> list[Refusal]:
+    """Return a refusal for each specification whose task would not fit on any node, even if that ran nothing else.
+
+    Nodes that are down count, since they may return. Labels and taints do not, since they change more easily than hardware.
+    """
+    refusals = []
+    for spec in specs if nodes else ():
+        offers = [node.offer for node in nodes]
+        for key, field, shown in _RESOURCES:
+            wanted = getattr(spec.resources, field)
+            fitting = [offer for offer in offers if getattr(offer, field) >= wanted]
+            if not fitting:
+                which = "any node" if len(offers) == len(nodes) else "a node with enough of the other resources"
+                largest = shown(max(getattr(offer, field) for offer in offers))
+                reason = f"no node can hold {shown(wanted)}: the most that {which} offers is {largest}"
+                refusals.append(Refusal(spec.name, key, f"{reason}. Ask for less, or add a larger node"))
+                break
+            offers = fitting
+    return refusals

@@ -1,0 +1,225 @@
+"""Explains a workload's state from its rows: what is wrong, and what to do. This is what `loggos fleet why` prints.
+
+Tasks with the same explanation share one finding, and problems come before what is merely worth knowing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.fleet.api.views import Finding
+from loggos.fleet.api.workload_rows import WorkloadRows
+from loggos.fleet.table_rows import Cause, Exit, RolloutState, RunState, Task, TaskState
+from loggos.fleet.workloads import READY_TCP, WorkloadSpec
+from loggos.host.signals import describe_exit_code
+
+FINDINGS_MAX: Final = 12  # more than fit on a screen
+RECENT_MS: Final = 86_400_000  # how long a lost task or a missed run is worth mentioning
+NOT_EXECUTABLE: Final = 126  # the exit codes of a shell that cannot run a program
+NOT_FOUND: Final = 127
+
+_FIND_PROGRAM: Final = (
+    "Check the spelling in `command`. The program must be in the workload's folder, come with its requirements, or be installed "
+    "on every node."
+)
+# Why a command did not start: words of the runner's or the agent's reason, the finding's kind, and the advice.
+_START_FAILURES: Final = (
+    (("prepar", "build"), "failed_build", "Correct the requirements or the image, then apply again."),
+    (
+        ("use port ", "no port "),
+        "port_clash",
+        "End the program that holds it, or change or remove `port`.",
+    ),
+    (("not found", "no such file", "cannot run"), "missing_program", _FIND_PROGRAM),
+    (("secret",), "missing_secret", "Set the secret with `loggos secret set`, then apply again."),
+)
+# Why a task is pending: words of the scheduler's reason, and the advice.
+_PENDING_ADVICE: Final = (
+    (("over its limit", "once the tasks"), ""),  # The reason already says what helps.
+    (("not tolerated",), "Add the taint to `tolerates`, or remove it from a node's [fleet] section."),
+    (("does not hold",), "Loosen `constraints`, or add the label to a node's [fleet] section."),
+    (("is in use",), "Only one task on each node can have a fixed `port`: remove it, or run fewer replicas."),
+    (("at once",), "All tasks of a gang must fit together: lower `count` or what each asks for, or add a node."),
+    (("were empty",), "Ask for less `cpu` or `memory`, or add a larger node."),
+    (("it waits for",), "Ask for less `cpu` or `memory`, raise `priority`, stop another workload, or add a node."),
+)
+
+
+def diagnose(rows: WorkloadRows, wall_ms: int) -> tuple[Finding, ...]:
+    """Return what explains a workload's state at the time `wall_ms`."""
+    merged: dict[tuple[str, bool], Finding] = {}
+    for finding in (*_of_workload(rows), *_of_tasks(rows, wall_ms), *_of_schedule(rows, wall_ms)):
+        key = (finding.what, finding.is_problem)
+        merged[key] = replace(finding, tasks=(*merged[key].tasks, *finding.tasks)) if key in merged else finding
+    return tuple(sorted(merged.values(), key=lambda finding: not finding.is_problem)[:FINDINGS_MAX])
+
+
+def describe_exit(exit: Exit) -> str:
+    """Return in a few words how a command ended, such as "exit code 1" or "out of memory"."""
+    return describe_exit_code(exit.code) if exit.cause is Cause.EXITED else exit.cause.name.lower().replace("_", " ")
+
+
+def _of_workload(rows: WorkloadRows) -> Iterator[Finding]:
+    workload = rows.workload
+    if workload.is_stopped:
+        advice = "Apply its fleet file to start it again." if not rows.spec.is_temporary else ""
+        yield Finding("stopped", "It was stopped.", advice, is_problem=False)
+    elif rows.is_service and workload.rollout in (RolloutState.REVERTING, RolloutState.FAILED):
+        yield from _of_failed_rollout(rows)
+    elif rows.is_service and not workload.replicas and not rows.spec.is_on_every_node:
+        yield Finding("no_replicas", "It is scaled to 0 replicas.", f"Run `loggos fleet scale {rows.name} 1`.", is_problem=False)
+
+
+def _of_failed_rollout(rows: WorkloadRows) -> Iterator[Finding]:
+    workload = rows.workload
+    is_reverted = workload.revision != workload.failed
+    failed = [task for task in rows.tasks if task.revision == workload.failed and task.node]
+    causes = [found for task in failed if (found := _why_not_ready(rows.spec_of(task), task)) is not None]
+    what = f"Revision {workload.failed} did not get ready"
+    if is_reverted:
+        verb = "is being" if workload.rollout is RolloutState.REVERTING else "was"
+        what += f", so revision {workload.revision} {verb} restored"
+    if causes:
+        yield Finding("failed_rollout", f"{what}.")
+        if is_reverted or failed[-1].state is TaskState.ENDED:  # otherwise its live tasks explain it
+            yield causes[-1]
+    else:
+        advice = "Correct that and apply again, or raise `start_timeout` if it only needs longer."
+        what += f": {workload.failure.rstrip('.')}."
+        yield Finding("failed_rollout", what, advice, log_task=failed[-1].id if failed else 0)
+
+
+def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
+    run = rows.last_run
+    final = {task.id for task in rows.last_attempts(run)} if run is not None and run.state is RunState.FAILED else set()
+    for task in rows.tasks:
+        spec = rows.spec_of(task)
+        if task.state is not TaskState.ENDED:
+            yield from _of_live_task(rows, spec, task)
+        elif task.exit is not None and (rows.is_service or (run is not None and task.run == run.id)):
+            ending = _of_ending(spec, task, task.exit)
+            is_told = rows.is_service and task.revision == rows.workload.failed  # with the failed rollout
+            is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_told
+            if ending is not None and (task.id in final or is_recent):
+                yield replace(ending, is_problem=task.id in final)
+            elif task.oom_kills and is_recent:
+                yield _of_killed_worker(spec, task)
+
+
+def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
+    if task.state is TaskState.PENDING:
+        reason = task.reason or "The scheduler has not considered it yet."
+        advice = next((advice for words, advice in _PENDING_ADVICE if any(word in reason.lower() for word in words)), "")
+        yield Finding("pending", f"Pending. {reason}", advice, bool(task.reason), (task.id,))
+    elif rows.is_cut_off(task):
+        wait_s = (spec.timing.lease_ms if spec.is_exclusive else spec.timing.replace_ms) / 1000
+        advice = f"Unless it returns within {wait_s:g} s, its tasks are replaced. `loggos status` shows the node."
+        yield Finding("lost_node", f"The agent of node {task.node} does not respond.", advice, tasks=(task.id,))
+    elif task.state is TaskState.DRAINING:
+        what = f"Draining: waiting up to {spec.timing.drain_ms / 1000:g} s for requests to finish."
+        yield Finding("draining", what, is_problem=False, tasks=(task.id,))
+    elif task.state is TaskState.STOPPING:
+        what = f"Stopping: it is killed unless it exits within {spec.timing.stop_ms / 1000:g} s of SIGTERM."
+        yield Finding("stopping", what, is_problem=False, tasks=(task.id,))
+    else:
+        yield from _of_started_task(rows, spec, task)
+
+
+def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
+    cause = None if task.is_ready else _why_not_ready(spec, task)
+    if cause is not None:
+        yield cause
+    elif task.state is TaskState.PLACED:
+        what = "Building its environment, or starting." if spec.code or spec.image else "Starting."
+        yield Finding("starting", what, is_problem=False, tasks=(task.id,))
+    if task.restarts and task.exit is not None:
+        ending = _of_ending(spec, task, task.exit) if cause is None else None
+        what = f"Restarted {_times(task.restarts)}" + (f". The last time: {ending.what}" if ending else ", with growing pauses.")
+        yield Finding("restarts", what, ending.advice if ending else "", False, (task.id,), task.id if ending else 0)
+    if task.oom_kills and (task.exit is None or task.exit.cause is not Cause.OUT_OF_MEMORY):
+        yield _of_killed_worker(spec, task)
+
+
+def _why_not_ready(spec: WorkloadSpec, task: Task) -> Finding | None:
+    """Return how a task's command last failed, or else how its health check does."""
+    ending = _of_ending(spec, task, task.exit) if task.exit is not None else None
+    if ending is not None and (not task.health or task.state is TaskState.ENDED or not task.started_wall_ms or task.restarts > 1):
+        return ending
+    if not task.health:
+        return None
+    check = "accept connections on $PORT" if spec.ready == READY_TCP else f"answer GET {spec.ready} on $PORT with a 2xx or 3xx"
+    advice = f"It gets no requests meanwhile. It must {check}; if it only starts slowly, raise `start_timeout`."
+    return Finding("unhealthy", f"Its health check fails: {task.health}.", advice, tasks=(task.id,), log_task=task.id)
+
+
+def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
+    """Return the finding for the end of a task's command, or None if it ended as it should."""
+    kind = exit.cause.name.lower()
+    match exit.cause:
+        case Cause.STOPPED:
+            return None
+        case Cause.EXITED:
+            return _of_exit(spec, task, exit)
+        case Cause.NOT_STARTED:
+            reason = exit.detail.lower()
+            known = (each[1:] for each in _START_FAILURES if any(word in reason for word in each[0]))
+            kind, advice = next(known, (kind, "Correct that, then apply again."))
+            what = f"It could not start on node {task.node}: {exit.detail.rstrip('.')}."
+        case Cause.OUT_OF_MEMORY:
+            what = f"It ran out of memory, and was killed at its limit of {spec.resources.memory_mib:,} MiB."
+            advice = "Raise `memory`, or make the program use less."
+        case Cause.TIMED_OUT:
+            what = f"It was stopped at its time limit of {spec.timing.run_ms / 1000:g} s."
+            advice = "Raise `timeout`, or make the program faster."
+        case Cause.LEASE_EXPIRED:
+            what = f"It was killed because node {task.node} could not renew its lease, so that it never runs twice."
+            advice = "Check that node's network and load. A longer `lease` tolerates more, but delays a failover."
+        case Cause.EVICTED:
+            what = f"It was evicted ({exit.detail.rstrip('.')})."
+            advice = "Raise its `priority`, or give its queue a `guaranteed` share."
+        case Cause.LOST:
+            what = f"It was lost: {exit.detail.rstrip('.') or f'its runner on node {task.node} ended'}."
+            advice = "`loggos status` shows whether the node is back."
+    shows_cause = exit.cause in (Cause.NOT_STARTED, Cause.OUT_OF_MEMORY, Cause.TIMED_OUT)
+    return Finding(kind, what, advice, tasks=(task.id,), log_task=task.id if shows_cause else 0)
+
+
+def _of_exit(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
+    kind, what = "exited", f"Its command ended with {describe_exit_code(exit.code)}{exit.detail and ': '}{exit.detail}."
+    advice = f"See its output with `loggos fleet logs {spec.name} --task {task.id}`."
+    if exit.code == 0 and task.run:
+        return None
+    if exit.code == 0:
+        advice = "A service must stay in the foreground. Make work that ends a [task.NAME]."
+    elif exit.code < 0:
+        what = f"Its command was {describe_exit_code(exit.code)}{exit.detail and ': '}{exit.detail}."
+    elif exit.code == NOT_FOUND:
+        kind, what, advice = "missing_program", f"A program of its command was not found (exit code {NOT_FOUND}).", _FIND_PROGRAM
+    elif exit.code == NOT_EXECUTABLE:
+        what = f"A program of its command is not executable (exit code {NOT_EXECUTABLE})."
+        advice = "Run `chmod +x` on it, or put its interpreter first in `command`."
+    return Finding(kind, what, advice, tasks=(task.id,), log_task=task.id)
+
+
+def _of_killed_worker(spec: WorkloadSpec, task: Task) -> Finding:
+    what = f"One of its processes was killed {_times(task.oom_kills)} at the memory limit of {spec.resources.memory_mib:,} MiB."
+    return Finding("out_of_memory", what, "Raise `memory`, or run fewer workers.", task.state is not TaskState.ENDED, (task.id,))
+
+
+def _of_schedule(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
+    skipped = [run for run in rows.runs if run.state is RunState.SKIPPED and wall_ms - run.due_wall_ms < RECENT_MS]
+    if skipped:
+        what = f"It was skipped {_times(len(skipped))}, because the run before was still active."
+        yield Finding("skipped_runs", what, "Make `cron` less frequent, set a `timeout`, or allow `overlap`.", is_problem=False)
+    missed = [change for change in rows.changes if "missed" in change.what and wall_ms - change.wall_ms < RECENT_MS]
+    if missed:
+        what = f"Its schedule {missed[-1].what}."
+        advice = f"After an outage only the latest due run starts. `loggos fleet start {rows.name}` starts another."
+        yield Finding("missed_runs", what, advice, is_problem=False)
+
+
+def _times(count: int) -> str:
+    return "once" if count == 1 else f"{count:,} times"

@@ -1,0 +1,161 @@
+"""Serves the output of a workload's tasks, which stays on the nodes that ran them.
+
+The agent that a client has reached asks the agents of those nodes, so this needs no quorum. It keeps no state between calls: the
+client holds a cursor, and can continue at any other agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import msgspec
+
+from loggos.fleet.agent.context import AgentUnreachableError
+from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes, WaitMs
+from loggos.fleet.api.views import LogCursor, Logs, Output
+from loggos.fleet.api.workload_rows import WorkloadRows, find_rows
+from loggos.fleet.runner.interface import LogChunk, RunnerUnavailableError
+from loggos.fleet.table_rows import RunState, Task, TaskState
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+STREAMS: Final[tuple[Literal["stdout"], Literal["stderr"]]] = ("stdout", "stderr")
+REPLY_BYTES_MAX: Final = 192 << 10  # of output from one node, within the 256 KiB of a message between agents
+NOTES_MAX: Final = 5  # distinct reasons; more would hide the output
+# A runner does not announce output, so it is asked again after a pause, but only while a client waits.
+PAUSE_FIRST_S: Final = 0.05
+PAUSE_MAX_S: Final = 0.5
+
+
+class ReadLogs(Arguments, frozen=True):
+    """Asks for the output of one `task`, of one `run`, or else of a service's replicas or a batch task's latest run.
+
+    Without a `cursor` it begins `tail_bytes` before each stream's end, or at the beginning if that is 0. If there is nothing to
+    tell, the call waits for up to `wait_ms`.
+    """
+
+    name: str
+    task: int = 0
+    run: int = 0
+    cursor: LogCursor | None = None
+    tail_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    wait_ms: WaitMs = 0
+
+
+class ReadChunks(msgspec.Struct, frozen=True):
+    """A request to another agent: the offsets from which to read the streams of its tasks."""
+
+    offsets: dict[int, tuple[int, int]]
+
+
+Chunks = dict[int, tuple[LogChunk, LogChunk]]
+
+
+class LogApi:
+    """The route `fleet.logs`, and this node's part in other agents' responses."""
+
+    def __init__(self, context: AgentContext) -> None:
+        self._context = context
+        self.routes: Routes = {"fleet.logs": Route(FleetRight.LOGS, ReadLogs, self._logs)}
+        context.answer("logs", ReadChunks, self._read_own)
+
+    async def _read_own(self, request: ReadChunks) -> Chunks:
+        """Read an equal share of each stream, so that a task that floods its log hides no other."""
+        share = REPLY_BYTES_MAX // max(len(STREAMS) * len(request.offsets), 1)
+        read = self._context.runner.read_log
+        return {
+            task: (await read(task, "stdout", stdout, share), await read(task, "stderr", stderr, share))
+            for task, (stdout, stderr) in request.offsets.items()
+        }
+
+    async def _logs(self, call: Call, arguments: ReadLogs) -> Logs:
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + arguments.wait_ms / 1000
+        pause_s = PAUSE_FIRST_S
+        known_notes = arguments.cursor.notes if arguments.cursor is not None else ()
+        while True:
+            rows = find_rows(self._context.machine, call, arguments.name)
+            logs = await self._read(call, rows, arguments)
+            if logs.output or logs.is_finished or logs.cursor.notes != known_notes or loop.time() >= deadline_s:
+                return logs
+            arguments = msgspec.structs.replace(arguments, cursor=logs.cursor)
+            if find_rows(self._context.machine, call, arguments.name).tasks == rows.tasks:
+                await self._context.changed(min(pause_s, deadline_s - loop.time()))
+            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+
+    async def _read(self, call: Call, rows: WorkloadRows, arguments: ReadLogs) -> Logs:
+        """Read once from all nodes. The rows are older than what is read, so a task that has ended in them writes no more."""
+        tasks = _select(rows, arguments)
+        offsets = _offsets(tasks, arguments)
+        by_node: dict[int, dict[int, tuple[int, int]]] = {}
+        for task in tasks:
+            if task.node:
+                by_node.setdefault(task.node, {})[task.id] = offsets[task.id]
+        replies = await asyncio.gather(*[self._ask(call, rows, node, wanted) for node, wanted in by_node.items()])
+        chunks = {task: pair for reply in replies for task, pair in reply.items()}
+        output: list[Output] = []
+        notes: list[str] = []
+        for task in tasks:
+            pair = chunks.get(task.id, ())
+            for stream, chunk, offset in zip(STREAMS, pair, offsets[task.id], strict=False):
+                if chunk.data:
+                    remaining = chunk.end - chunk.offset - len(chunk.data)
+                    output.append(Output(task.id, task.number, stream, chunk.data, chunk.offset - max(offset, 0), remaining))
+            if pair:
+                offsets[task.id] = (pair[0].offset + len(pair[0].data), pair[1].offset + len(pair[1].data))
+            elif task.node:
+                notes.append(f"node {task.node} does not respond, so the output of its tasks is missing")
+            elif task.state is TaskState.PENDING and task.reason:
+                notes.append(f"pending. {task.reason}")
+            if task.state is TaskState.ENDED and all(not each.data or each.offset + len(each.data) >= each.end for each in pair):
+                del offsets[task.id]
+        newest = max([task.id for task in rows.tasks], default=0)
+        cursor = LogCursor(offsets, newest, tuple(dict.fromkeys(notes))[:NOTES_MAX])
+        has_several = not arguments.task and (rows.is_service or rows.spec.count > 1)
+        return Logs(tuple(output), cursor, not offsets and _has_ended(rows, arguments), has_several, call.is_current)
+
+    async def _ask(self, call: Call, rows: WorkloadRows, node: int, offsets: dict[int, tuple[int, int]]) -> Chunks:
+        """Return what a node's tasks have written, or nothing if it does not respond. One that is down is not waited for."""
+        row = rows.node(node)
+        if call.is_current and (row is None or not row.is_live):
+            return {}
+        try:
+            return await self._context.ask(node, "logs", ReadChunks(offsets), Chunks)
+        except (AgentUnreachableError, RunnerUnavailableError):
+            return {}
+
+
+def _select(rows: WorkloadRows, arguments: ReadLogs) -> list[Task]:
+    """Return the tasks to read. Raises FleetApiError if the one that was asked for does not exist."""
+    tasks = [task for task in rows.tasks if arguments.task in (0, task.id) and arguments.run in (0, task.run)]
+    cursor = arguments.cursor
+    if cursor is not None:
+        return [task for task in tasks if task.id in cursor.offsets or task.id > cursor.newest_task]
+    if arguments.task and not tasks:
+        raise FleetApiError(f"{rows.name} has no task {arguments.task}: list them with `loggos fleet show {rows.name}`", 404)
+    if arguments.run and not any(run.id == arguments.run for run in rows.runs):
+        raise FleetApiError(f"{rows.name} has no run {arguments.run}: list them with `loggos fleet show {rows.name}`", 404)
+    if arguments.task or arguments.run:
+        return tasks
+    if (run := rows.last_run) is not None:
+        return [task for task in tasks if task.run == run.id]
+    live = rows.live_tasks
+    return live if any(task.node for task in live) else [*[task for task in tasks if task.node][-1:], *live]
+
+
+def _offsets(tasks: list[Task], arguments: ReadLogs) -> dict[int, tuple[int, int]]:
+    if arguments.cursor is not None:
+        return {task.id: arguments.cursor.offsets.get(task.id, (0, 0)) for task in tasks}
+    return {task.id: (-arguments.tail_bytes, -arguments.tail_bytes) if task.node else (0, 0) for task in tasks}
+
+
+def _has_ended(rows: WorkloadRows, arguments: ReadLogs) -> bool:
+    """Return whether no further task of those that were asked for can start."""
+    if arguments.task:
+        return True
+    if rows.is_service or (rows.spec.cron and not arguments.run):
+        return rows.workload.is_stopped
+    runs = [run for run in rows.runs if arguments.run in (0, run.id)]
+    return all(run.state is not RunState.ACTIVE for run in runs) if runs else rows.workload.is_stopped or bool(arguments.run)

@@ -1,0 +1,132 @@
+"""Turns a workload's rows into what the API tells about it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.base.addresses import join_address
+from loggos.fleet.api.diagnosis import NOT_FOUND, describe_exit, diagnose
+from loggos.fleet.api.views import ChangeView, Details, RevisionView, RunView, Status, TaskView
+from loggos.fleet.api.workload_rows import WorkloadRows
+from loggos.fleet.table_rows import Cause, RolloutState, Run, RunState, Task, TaskState
+
+_SIGNALLED: Final = 128  # a shell adds the signal's number to it
+_KILLED: Final = 137
+_STOPPED: Final = 143
+_TIMED_OUT: Final = 124  # as timeout(1) reports it
+_EXIT_CODES: Final = {Cause.OUT_OF_MEMORY: _KILLED, Cause.NOT_STARTED: NOT_FOUND, Cause.TIMED_OUT: _TIMED_OUT}
+
+
+def status_of(rows: WorkloadRows, wall_ms: int) -> Status:
+    """Return a workload's status at the time `wall_ms`."""
+    workload, spec, live = rows.workload, rows.spec, rows.live_tasks
+    state, ready, wanted = _service_progress(rows) if rows.is_service else _batch_progress(rows)
+    has_result = not rows.is_service and not spec.cron and state in ("succeeded", "failed") and not live
+    if workload.is_stopped and not has_result:
+        state = "stopping" if live else "stopped"
+    return Status(
+        name=workload.name,
+        kind="service" if rows.is_service else "schedule" if spec.cron else "task",
+        state=state,
+        revision=workload.revision,
+        ready=ready,
+        wanted=wanted,
+        surplus=_surplus(rows, wanted) if rows.is_service else 0,
+        restarts=sum(task.restarts for task in live),
+        is_temporary=spec.is_temporary,
+        failed_revision=workload.failed if workload.rollout in (RolloutState.REVERTING, RolloutState.FAILED) else 0,
+        findings=diagnose(rows, wall_ms),
+    )
+
+
+def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
+    """Return a service's state, how many replicas of its current revision are ready, and how many are wanted."""
+    workload = rows.workload
+    ready = sum(task.revision == workload.revision and task.is_published and not rows.is_cut_off(task) for task in rows.tasks)
+    wanted = 0 if workload.is_stopped else workload.replicas
+    if rows.spec.is_on_every_node:
+        wanted = len({task.wanted_node for task in rows.tasks if task.is_active and not rows.is_cut_off(task)})
+    states = {
+        RolloutState.ROLLING: "rolling",
+        RolloutState.REVERTING: "reverting",
+        RolloutState.FAILED: "failed" if workload.revision == workload.failed else "reverted",
+        RolloutState.DONE: "ready" if ready >= wanted else "degraded",
+    }
+    return states[workload.rollout], ready, wanted
+
+
+def _surplus(rows: WorkloadRows, wanted: int) -> int:
+    live = rows.live_tasks
+    return len(live) - min(sum(task.is_active and task.revision == rows.workload.revision for task in live), wanted)
+
+
+def _batch_progress(rows: WorkloadRows) -> tuple[str, int, int]:
+    """Return a batch task's state, and how many tasks of its last run have succeeded, of how many."""
+    run = rows.last_run
+    if run is None or (rows.spec.cron and run.state is not RunState.ACTIVE and run.revision != rows.workload.revision):
+        return "scheduled" if rows.spec.cron else "pending", 0, rows.spec.count
+    tasks = rows.last_attempts(run)
+    state = run.state.name.lower()
+    if run.state is RunState.ACTIVE:
+        state = "running" if any(task.holds_room for task in tasks) else "pending"
+    elif rows.spec.cron and run.state is not RunState.FAILED:
+        state = "scheduled"
+    succeeded = rows.spec.count if run.state is RunState.SUCCEEDED else sum(_exit_code(task) == 0 for task in tasks)
+    return state, succeeded, rows.spec.count
+
+
+def _exit_code(task: Task) -> int | None:
+    """Return what a shell would report for a task, or None if it has not ended by itself."""
+    if task.state is not TaskState.ENDED or task.exit is None or task.exit.cause is Cause.STOPPED:
+        return None
+    if task.exit.cause is Cause.EXITED:
+        return task.exit.code if task.exit.code >= 0 else _SIGNALLED - task.exit.code
+    return _EXIT_CODES.get(task.exit.cause, 1)
+
+
+def _run_view(rows: WorkloadRows, run: Run) -> RunView:
+    codes = {RunState.SUCCEEDED: 0, RunState.STOPPED: _STOPPED}
+    if run.state is RunState.FAILED:
+        codes[run.state] = next(filter(None, map(_exit_code, rows.last_attempts(run))), 1)
+    state = run.state.name.lower()
+    return RunView(run.id, run.revision, state, codes.get(run.state), run.due_wall_ms, run.began_wall_ms, run.ended_wall_ms)
+
+
+def _task_view(rows: WorkloadRows, task: Task) -> TaskView:
+    node = rows.node(task.node)
+    state = "starting" if task.state is TaskState.PLACED else task.state.name.lower()
+    if rows.is_cut_off(task):
+        state = "lost"
+    elif task.state is TaskState.RUNNING and not task.run:
+        state = "ready" if task.is_ready else "unready"
+    is_live = task.state is not TaskState.ENDED
+    return TaskView(
+        id=task.id,
+        revision=task.revision,
+        run=task.run,
+        number=task.number,
+        state=state,
+        node=task.node,
+        address=join_address(node.offer.host, task.port) if node is not None and task.port and is_live else "",
+        pid=task.pid if is_live else 0,
+        restarts=task.restarts,
+        reason=task.reason,
+        exit=describe_exit(task.exit) if task.exit is not None else "",
+        created_wall_ms=task.created_wall_ms,
+        started_wall_ms=task.started_wall_ms,
+    )
+
+
+def details_of(rows: WorkloadRows, wall_ms: int, *, next_due_wall_ms: int = 0, is_current: bool = True) -> Details:
+    """Return everything that the API tells about a workload."""
+    return Details(
+        status=status_of(rows, wall_ms),
+        spec=rows.spec,
+        tasks=tuple(_task_view(rows, task) for task in rows.tasks),
+        runs=tuple(_run_view(rows, run) for run in rows.runs),
+        revisions=tuple(RevisionView(each.number, each.user, each.wall_ms) for each in rows.revisions.values()),
+        changes=tuple(ChangeView(each.wall_ms, each.what, each.user, dict(each.inputs)) for each in rows.changes),
+        next_due_wall_ms=next_due_wall_ms,
+        wall_ms=wall_ms,
+        is_current=is_current,
+    )

@@ -1,0 +1,168 @@
+"""What the API tells about workloads. These are also the objects that the commands print with --json."""
+
+from __future__ import annotations
+
+import msgspec
+
+from loggos.fleet.workloads import WorkloadSpec
+
+
+class View(msgspec.Struct, frozen=True):
+    """The base class of results. A client ignores the fields that a later release adds."""
+
+
+class Finding(View, frozen=True):
+    """One thing that explains a workload's state. `kind` is a word for programs, such as "out_of_memory".
+
+    A finding that is not `is_problem` is about the past, or about something that passes by itself. `log_task` is a task whose
+    standard error shows the cause, or 0.
+    """
+
+    kind: str
+    what: str
+    advice: str = ""
+    is_problem: bool = True
+    tasks: tuple[int, ...] = ()
+    log_task: int = 0
+
+
+class Status(View, frozen=True):
+    """A workload in one line. `ready` and `wanted` count a service's replicas, or the successful and all tasks of a last run.
+
+    A service's `state` is ready, degraded, rolling, reverting, reverted, failed, stopping or stopped. A batch task's is pending,
+    running, succeeded, failed, scheduled, stopping or stopped. `surplus` counts the replicas that have yet to end.
+    """
+
+    name: str
+    kind: str  # "service", "task" or "schedule"
+    state: str
+    revision: int
+    ready: int
+    wanted: int
+    surplus: int
+    restarts: int
+    is_temporary: bool
+    failed_revision: int
+    findings: tuple[Finding, ...]
+
+
+class TaskView(View, frozen=True):
+    """One task. `state` is pending, starting, running, ready, unready, lost, draining, stopping or ended."""
+
+    id: int
+    revision: int
+    run: int
+    number: int
+    state: str
+    node: int
+    address: str
+    pid: int
+    restarts: int
+    reason: str
+    exit: str
+    created_wall_ms: int
+    started_wall_ms: int
+
+
+class RunView(View, frozen=True):
+    """One run of a batch task. `exit_code` is what a shell would report for it, or None while it is active."""
+
+    id: int
+    revision: int
+    state: str
+    exit_code: int | None
+    due_wall_ms: int
+    began_wall_ms: int
+    ended_wall_ms: int
+
+
+class RevisionView(View, frozen=True):
+    """Who applied a revision, and when."""
+
+    number: int
+    user: str
+    wall_ms: int
+
+
+class ChangeView(View, frozen=True):
+    """An entry in a workload's history."""
+
+    wall_ms: int
+    what: str
+    user: str
+    inputs: dict[str, str]
+
+
+class Listing(View, frozen=True):
+    """Several workloads. `version` changes whenever they do. They may be outdated unless `is_current`."""
+
+    workloads: tuple[Status, ...]
+    version: int
+    is_current: bool
+
+
+class Details(View, frozen=True):
+    """Everything about one workload. The oldest of each kind of row is first."""
+
+    status: Status
+    spec: WorkloadSpec
+    tasks: tuple[TaskView, ...]
+    runs: tuple[RunView, ...]
+    revisions: tuple[RevisionView, ...]
+    changes: tuple[ChangeView, ...]
+    next_due_wall_ms: int
+    wall_ms: int  # by the agent's clock, from which ages are counted
+    is_current: bool
+
+
+class Applied(View, frozen=True):
+    """What a submission did, or would do, to one workload. `action` is created, updated, scaled, resumed or unchanged."""
+
+    name: str
+    action: str
+    revision: int
+    changed: tuple[str, ...] = ()  # the fields of the specification that differ
+
+
+class Refusal(View, frozen=True):
+    """Why a workload cannot be submitted. `key` is the key of a fleet file that is at fault."""
+
+    name: str
+    key: str
+    reason: str
+
+
+class Submission(View, frozen=True):
+    """The result of a submission. If there are `refusals`, nothing was changed."""
+
+    workloads: tuple[Applied, ...] = ()
+    refusals: tuple[Refusal, ...] = ()
+
+
+class LogCursor(View, frozen=True):
+    """How far a client has read a workload's output. It passes back the one that it last received."""
+
+    offsets: dict[int, tuple[int, int]] = {}  # of standard output and error, by task that may have more
+    newest_task: int = 0  # a later one is read from its beginning
+    notes: tuple[str, ...] = ()  # why tasks are pending, or their output is missing
+
+
+class Output(View, frozen=True):
+    """Bytes of one task's stream. `skipped` bytes before them were not asked for, or have been rotated away."""
+
+    task: int
+    number: int
+    stream: str  # "stdout" or "stderr"
+    data: bytes
+    skipped: int
+    remaining: int
+
+
+class Logs(View, frozen=True):
+    """The next output of a workload. `is_finished` means that its run has ended or it is stopped, and that all was read."""
+
+    output: tuple[Output, ...]
+    cursor: LogCursor
+    is_finished: bool
+    has_several_tasks: bool
+    is_current: bool

@@ -1,0 +1,94 @@
+"""Gathers the rows of one workload from the state machine's tables, and answers simple questions about them."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from loggos.fleet.api.calls import Call, FleetApiError, FleetRight
+from loggos.fleet.api.rights import allows
+from loggos.fleet.table_rows import Change, FleetNode, Revision, Run, RunState, Task, TaskState, Workload
+from loggos.fleet.workloads import Kind, WorkloadSpec
+
+if TYPE_CHECKING:
+    from loggos.fleet.state_machine import FleetStateMachine
+
+
+@dataclass(frozen=True, slots=True)
+class WorkloadRows:
+    """A workload at one moment. The oldest of each kind of row is first."""
+
+    workload: Workload
+    revisions: Mapping[int, Revision]
+    tasks: tuple[Task, ...] = ()
+    runs: tuple[Run, ...] = ()
+    changes: tuple[Change, ...] = ()
+    nodes: tuple[FleetNode, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The workload's name."""
+        return self.workload.name
+
+    @property
+    def spec(self) -> WorkloadSpec:
+        """The specification of the current revision."""
+        return self.revisions[self.workload.revision].spec
+
+    @property
+    def is_service(self) -> bool:
+        """Whether the workload is a service, and not a batch task."""
+        return self.spec.kind is Kind.SERVICE
+
+    @property
+    def live_tasks(self) -> list[Task]:
+        """The tasks that have not ended."""
+        return [task for task in self.tasks if task.state is not TaskState.ENDED]
+
+    @property
+    def last_run(self) -> Run | None:
+        """The latest run that was not skipped."""
+        return next((run for run in reversed(self.runs) if run.state is not RunState.SKIPPED), None)
+
+    def spec_of(self, task: Task) -> WorkloadSpec:
+        """Return a task's specification."""
+        return self.revisions[task.revision].spec
+
+    def last_attempts(self, run: Run) -> list[Task]:
+        """Return the latest attempt at each task of a run."""
+        return list({task.number: task for task in self.tasks if task.run == run.id}.values())
+
+    def node(self, number: int) -> FleetNode | None:
+        """Return the row of a node, unless it has been removed."""
+        return next((node for node in self.nodes if node.node == number), None)
+
+    def is_cut_off(self, task: Task) -> bool:
+        """Return whether a task is on a node whose agent does not respond, so that its row may be outdated."""
+        node = self.node(task.node)
+        return task.holds_room and (task.is_orphaned or node is None or not node.is_live)
+
+
+def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:
+    """Return the present rows of a workload."""
+    name = workload.name
+    return WorkloadRows(
+        workload,
+        {revision.number: revision for revision in machine.revisions_of(name)},
+        tuple(machine.tasks_of(name)),
+        tuple(machine.runs_of(name)),
+        tuple(machine.changes_of(name)),
+        tuple(machine.nodes),
+    )
+
+
+def find_rows(machine: FleetStateMachine, call: Call, name: str) -> WorkloadRows:
+    """Return the rows of the named workload. Raises FleetApiError, with a similar name that the caller may see."""
+    workload = machine.workloads.get(name)
+    if workload is not None:
+        return rows_of(machine, workload)
+    visible = [each.name for each in machine.workloads if allows(call.principal, FleetRight.VIEW, each.name)]
+    near = difflib.get_close_matches(name[:80], visible, 1)
+    hint = f"did you mean {near[0]}?" if near else "list what exists with `loggos fleet ls --all`"
+    raise FleetApiError(f"there is no service or task {name[:80]!r}: {hint}", 404)

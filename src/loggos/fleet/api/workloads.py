@@ -1,0 +1,185 @@
+"""The routes that submit, change and show workloads."""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+
+from loggos.fleet.api.admission import impossible_resources, require_rights
+from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes, WaitMs
+from loggos.fleet.api.proposals import commit
+from loggos.fleet.api.rights import allows, require
+from loggos.fleet.api.status import details_of, status_of
+from loggos.fleet.api.views import Applied, Details, Listing, Submission
+from loggos.fleet.api.workload_rows import find_rows, rows_of
+from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
+from loggos.fleet.fleet_file.workload import default_proxy
+from loggos.fleet.handlers.revisions import declared_replicas
+from loggos.fleet.workloads import PROXY, QueueSpec, WorkloadSpec
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+WATCH_PAUSE_S: Final = 0.05  # between two looks of a long poll, so that a busy fleet does not keep the agent computing them
+
+
+class Named(Arguments, frozen=True):
+    """Names one workload."""
+
+    name: str
+
+
+class Submit(Arguments, frozen=True):
+    """Creates or updates workloads and queues. Repeating it changes nothing. A dry run only checks them."""
+
+    specs: tuple[WorkloadSpec, ...] = ()
+    queues: tuple[QueueSpec, ...] = ()
+    is_dry_run: bool = False
+
+
+class ListWorkloads(Arguments, frozen=True):
+    """Asks for the workloads with these `names`, or for all, once their version differs from `after` or `wait_ms` have passed."""
+
+    names: tuple[str, ...] = ()
+    after: int = 0
+    wait_ms: WaitMs = 0
+
+
+class SetReplicas(Named, frozen=True):
+    """Sets a service's number of replicas."""
+
+    replicas: Annotated[int, msgspec.Meta(ge=0)]
+
+
+class RevertTo(Named, frozen=True):
+    """Names a workload and one of its revisions, or 0 for the one before the current."""
+
+    revision: int = 0
+
+
+class StopWorkload(Named, frozen=True):
+    """Stops a workload. With `is_removed`, its history is dropped too."""
+
+    is_removed: bool = False
+
+
+class WorkloadApi:
+    """Serves the routes `fleet.*`, except for logs. Every change is written to the audit log."""
+
+    def __init__(self, context: AgentContext) -> None:
+        self._context = context
+        self.routes: Routes = {
+            "fleet.list": Route(FleetRight.VIEW, ListWorkloads, self._list),
+            "fleet.show": Route(FleetRight.VIEW, Named, self._show),
+            "fleet.apply": Route(FleetRight.SUBMIT, Submit, self._apply),
+            "fleet.scale": Route(FleetRight.SUBMIT, SetReplicas, self._scale),
+            "fleet.revert": Route(FleetRight.SUBMIT, RevertTo, self._revert),
+            "fleet.stop": Route(FleetRight.SUBMIT, StopWorkload, self._stop),
+            "fleet.start": Route(FleetRight.SUBMIT, Named, self._start),
+        }
+
+    # --- reading -------------------------------------------------------------------------------------------------------------
+
+    async def _list(self, call: Call, arguments: ListWorkloads) -> Listing:
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + arguments.wait_ms / 1000
+        while (listing := self._listing(call, frozenset(arguments.names))).version == arguments.after:
+            if loop.time() >= deadline_s:
+                break
+            await self._context.changed(deadline_s - loop.time())
+            await asyncio.sleep(WATCH_PAUSE_S)
+        return listing
+
+    def _listing(self, call: Call, names: frozenset[str]) -> Listing:
+        machine, wall_ms = self._context.machine, self._context.env.clock.wall_ms()
+        visible = [name for name in sorted(machine.workloads.keys()) if allows(call.principal, FleetRight.VIEW, name)]
+        chosen = [machine.workloads[name] for name in visible if name in names or not names]
+        statuses = tuple(status_of(rows_of(machine, workload), wall_ms) for workload in chosen)
+        return Listing(statuses, zlib.crc32(msgspec.msgpack.encode(statuses)) + 1, call.is_current)
+
+    async def _show(self, call: Call, arguments: Named) -> Details:
+        rows = find_rows(self._context.machine, call, arguments.name)
+        wall_ms = self._context.env.clock.wall_ms()
+        return details_of(rows, wall_ms, is_current=call.is_current)
+
+    # --- submitting ----------------------------------------------------------------------------------------------------------
+
+    async def _apply(self, call: Call, arguments: Submit) -> Submission:
+        machine, access = self._context.machine, self._context.access
+        for spec in arguments.specs:
+            require_rights(access, call, spec)
+        for queue in arguments.queues:
+            if machine.queues.get(queue.name) != queue:
+                require(access, call, FleetRight.SUBMIT, queue.name)
+        command = Apply((*arguments.specs, *self._missing_proxy(arguments.specs)), arguments.queues, call.principal.name)
+        refusals = impossible_resources(arguments.specs, list(machine.nodes))
+        if refusals:
+            return Submission(refusals=tuple(refusals))
+        applied = [self._predict(spec) for spec in machine.checked_specs(command)]
+        if not arguments.is_dry_run:
+            await commit(self._context, command)
+            self._audit(call, "apply", workloads=[each.name for each in applied], queues=[each.name for each in command.queues])
+            revisions = {each.name: row.revision for each in applied if (row := machine.workloads.get(each.name))}
+            applied = [msgspec.structs.replace(each, revision=revisions.get(each.name, each.revision)) for each in applied]
+        return Submission(tuple(applied))
+
+    def _missing_proxy(self, specs: tuple[WorkloadSpec, ...]) -> list[WorkloadSpec]:
+        """Return the proxy if these services need one and none runs. That takes no right, since the caller cannot shape it."""
+        if not any(spec.routes for spec in specs) or any(spec.name == PROXY for spec in specs):
+            return []
+        proxy = self._context.machine.workloads.get(PROXY)
+        if proxy is None or proxy.is_removed:
+            return [default_proxy()]
+        return [self._context.machine.spec_of(proxy)] if proxy.is_stopped or proxy.failed == proxy.revision else []
+
+    def _predict(self, spec: WorkloadSpec) -> Applied:
+        machine = self._context.machine
+        old = machine.workloads.get(spec.name)
+        if old is None:
+            return Applied(spec.name, "created", 1)
+        before = machine.spec_of(old)
+        changed = tuple(field for field in spec.__struct_fields__ if getattr(spec, field) != getattr(before, field))
+        if changed or old.failed == old.revision:
+            return Applied(spec.name, "updated", machine.revisions_of(spec.name)[-1].number + 1, changed)
+        is_scaled = spec.autoscale is None and old.replicas != declared_replicas(spec)
+        return Applied(spec.name, "resumed" if old.is_stopped else "scaled" if is_scaled else "unchanged", old.revision)
+
+    # --- changing ------------------------------------------------------------------------------------------------------------
+
+    async def _scale(self, call: Call, arguments: SetReplicas) -> dict[str, int | bool]:
+        rows = find_rows(self._context.machine, call, arguments.name)
+        if arguments.replicas > rows.workload.replicas:
+            require_rights(self._context.access, call, rows.spec)
+        await commit(self._context, Scale(rows.name, arguments.replicas, call.principal.name))
+        self._audit(call, "scale", workload=rows.name, replicas=arguments.replicas)
+        return {"before": rows.workload.replicas, "replicas": arguments.replicas, "autoscales": rows.spec.autoscale is not None}
+
+    async def _revert(self, call: Call, arguments: RevertTo) -> Applied:
+        rows = find_rows(self._context.machine, call, arguments.name)
+        current = rows.workload.revision
+        number = arguments.revision or max([each for each in rows.revisions if each < current], default=0)
+        if number not in rows.revisions:
+            wanted = f"revision {number}" if number else f"revision before {current}"
+            raise FleetApiError(f"{rows.name} has no {wanted}: it has {', '.join(map(str, rows.revisions))}", 404)
+        require_rights(self._context.access, call, rows.revisions[number].spec)
+        await commit(self._context, Revert(rows.name, number, call.principal.name))
+        self._audit(call, "revert", workload=rows.name, revision=number)
+        return Applied(rows.name, "reverted", number)
+
+    async def _stop(self, call: Call, arguments: StopWorkload) -> None:
+        name = find_rows(self._context.machine, call, arguments.name).name
+        await commit(self._context, Stop(name, arguments.is_removed, call.principal.name))
+        self._audit(call, "remove" if arguments.is_removed else "stop", workload=name)
+
+    async def _start(self, call: Call, arguments: Named) -> dict[str, int]:
+        rows = find_rows(self._context.machine, call, arguments.name)
+        require_rights(self._context.access, call, rows.spec)
+        run = await commit(self._context, StartRun(rows.name, user=call.principal.name))
+        self._audit(call, "start", workload=rows.name, run=run)
+        return {"run": run}
+
+    def _audit(self, call: Call, action: str, **details: object) -> None:
+        self._context.access.record_administration(call.principal, f"fleet {action}", call.client, **details)
