@@ -32,6 +32,7 @@ COMMANDS: Final = (
     Command("join", _CLUSTER, "Add this machine to a cluster.", "loggos.cli.setup_commands:join"),
     Command("members", _CLUSTER, "List, add, drain, remove and replace nodes.", "loggos.cli.members:members_app"),
     Command("node", _CLUSTER, "Run one node of a cluster.", "loggos.cli.cluster:node"),
+    Command("runner", _CLUSTER, "Run the process that starts a node's tasks, for systemd.", "loggos.cli.runner:runner"),
     Command("status", _CLUSTER, "Show the addresses and health of nodes and services.", "loggos.cli.cluster:status"),
     Command("recover", _CLUSTER, "Recover after a majority of nodes has lost its data.", "loggos.cli.cluster:recover"),
     Command("backup", _CLUSTER, "Back up the cluster, and verify and prune its backups.", "loggos.cli.backup:backup_app"),

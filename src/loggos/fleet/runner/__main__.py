@@ -1,29 +1,24 @@
-"""`python -m loggos.fleet.runner SETTINGS`: the runner without the memory of the command line's libraries.
-
-SETTINGS is the JSON object that `client.runner_command` builds.
-"""
+"""`python -m loggos.fleet.runner SETTINGS`: the runner, without the memory that the command line's libraries would take."""
 
 from __future__ import annotations
 
 import json
 import os
 import sys
-from pathlib import Path
 
 from loggos.fleet.runner.server import RunnerExistsError, RunnerStartError, serve
+from loggos.fleet.runner.settings import RunnerSettings
 
 
 def main() -> None:
-    """Run the runner, and exit with 1 if it cannot start."""
-    settings = json.loads(sys.argv[1])
-    if settings["detaches"] and os.fork():
+    """Run the runner whose `RunnerSettings.command` this is, and exit with 1 if it cannot start."""
+    settings = RunnerSettings(**json.loads(sys.argv[1]))
+    if settings.is_detached and os.fork():
         os._exit(0)
     try:
-        serve(
-            Path(settings["directory"]), list(map(Path, settings["hidden"])), settings["owner_pid"], settings["may_use_cgroups"]
-        )
+        serve(settings)
     except RunnerExistsError as error:
-        sys.exit(0 if settings["detaches"] else f"loggos: {error}")  # two callers may both find no runner, and start one
+        sys.exit(0 if settings.is_detached else f"loggos: {error}")  # two callers may both find no runner, and start one
     except (RunnerStartError, OSError) as error:
         sys.exit(f"loggos: the runner failed: {error}")
 

@@ -7,7 +7,6 @@ import json
 import os
 import socket
 import subprocess
-import sys
 from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from loggos.fleet.runner.interface import Launch, LogChunk, RunnerStatus, Runner
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.protocol import VERSION, encode, known_fields, launch_to_json, socket_address, status_from_json
+from loggos.fleet.runner.settings import PORTS, RunnerSettings
 
 CALL_TIMEOUT_S: Final = 30.0  # includes the start of a runner, which first waits for the tasks of its predecessor to die
 CONNECT_AGAIN_S: Final = 0.02  # while a runner starts
@@ -30,25 +30,10 @@ _INHERITED: Final = ("PATH", "PYTHONPATH", "PYTHONHOME", "PYTHONDONTWRITEBYTECOD
 StrPath = str | os.PathLike[str]
 
 
-def runner_command(
-    directory: StrPath, hidden: Sequence[StrPath] = (), owner_pid: int = 0, may_use_cgroups: bool = True, detaches: bool = False
-) -> list[str]:
-    """Return the command line of a runner."""
-    settings = {
-        "directory": os.path.abspath(directory),
-        "hidden": [os.path.abspath(path) for path in hidden],
-        "owner_pid": owner_pid,
-        "may_use_cgroups": may_use_cgroups,
-        "detaches": detaches,
-    }
-    return [sys.executable, "-P", "-X", "utf8", "-m", "loggos.fleet.runner", json.dumps(settings)]
-
-
 class RunnerClient:
     """The `Runner` in a directory. Each call has a connection of its own, so calls may overlap and may be cancelled.
 
-    With `may_start`, a call that finds no runner starts a detached one. That runner hides the `hidden` paths from its tasks, and
-    shuts down when the process `owner_pid` ends, unless that is 0.
+    With `may_start`, a call that finds no runner starts a detached one. The other arguments are its `RunnerSettings`.
     """
 
     def __init__(
@@ -57,11 +42,14 @@ class RunnerClient:
         *,
         owner_pid: int = 0,
         hidden: Sequence[StrPath] = (),
+        ports: tuple[int, int] = PORTS,
         may_start: bool = True,
         may_use_cgroups: bool = True,
     ) -> None:
         self.layout = Layout(Path(directory).resolve())
-        self._command = runner_command(directory, hidden, owner_pid, may_use_cgroups, detaches=True)
+        paths = tuple(os.path.abspath(path) for path in hidden)
+        settings = RunnerSettings(str(self.layout.root), paths, ports, owner_pid, may_use_cgroups, is_detached=True)
+        self._command = settings.command()
         self._may_start = may_start
         self._starting = asyncio.Lock()
 
@@ -168,15 +156,6 @@ def _try_connect(layout: Layout) -> socket.socket | None:
             return None
         raise
     return connection
-
-
-async def connect_runner(
-    directory: StrPath, *, owner_pid: int = 0, hidden: Sequence[StrPath] = (), may_start: bool = True
-) -> RunnerClient:
-    """Return a `RunnerClient` whose runner has answered. Raises RunnerUnavailableError."""
-    client = RunnerClient(directory, owner_pid=owner_pid, hidden=hidden, may_start=may_start)
-    await client.status()
-    return client
 
 
 def shut_down_runner(directory: StrPath, grace_ms: int = SHUTDOWN_GRACE_MS) -> None:

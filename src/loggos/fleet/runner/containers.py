@@ -97,6 +97,7 @@ class Container:
             raise OSError(errno.ENOENT, "runc is not installed on this node: install it to run images")
         settings = (self._bundle / SETTINGS_FILE).open("rb")
         fcntl.flock(settings, fcntl.LOCK_SH)  # keeps the image in the cache
+        os.utime(self._bundle)
         process = self._process(json.load(settings), variables)
         remove_tree(self._scratch)
         self._scratch.mkdir()

@@ -11,20 +11,6 @@ import errno
 import os
 import socket
 import sys
-from contextlib import suppress
-from typing import Final
-
-PORTS: Final = range(10_000, 20_000)  # test clusters start at 20,000, and Linux's ephemeral range at 32,768
-PORTS_MIN: Final = 1_000  # a host whose ephemeral range leaves fewer is treated as if it left all
-
-
-def usable_ports() -> range:
-    """Return the part of PORTS that is below this host's ephemeral range."""
-    with suppress(OSError), open("/proc/sys/net/ipv4/ip_local_port_range", "rb") as file:
-        below = range(PORTS.start, min(PORTS.stop, int(file.read().split()[0])))
-        if len(below) >= PORTS_MIN:
-            return below
-    return PORTS
 
 
 class PortPool:

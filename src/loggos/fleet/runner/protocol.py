@@ -43,6 +43,7 @@ def launch_to_json(launch: Launch) -> Message:
     """Return the fields of a launch that differ from their defaults."""
     values = {field.name: value for field in fields(launch) if (value := getattr(launch, field.name)) != field.default}
     values["environment"] = dict(launch.environment)
+    values["prepare_environment"] = dict(launch.prepare_environment)
     values["files"] = {name: b64encode(content).decode() for name, content in launch.files.items()}
     return values
 

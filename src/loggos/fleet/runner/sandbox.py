@@ -93,7 +93,8 @@ class Sandbox:
         if not command:
             raise ValueError("the command is empty")
         defaults = {"PATH": SYSTEM_PATH, "HOME": str(work), "TMPDIR": str(self._home / "tmp"), "LANG": "C.UTF-8"}
+        extra = self._launch.prepare_environment if is_preparing else {}
         try:
-            os.execvpe(command[0], list(command), defaults | self._variables)
+            os.execvpe(command[0], list(command), {**defaults, **self._variables, **extra})
         except OSError as error:
             raise OSError(error.errno, f"cannot run {command[0]!r}: {error.strerror}") from None

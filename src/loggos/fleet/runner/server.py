@@ -9,7 +9,6 @@ import signal
 import socket
 import time
 from base64 import b64encode
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
@@ -22,8 +21,9 @@ from loggos.fleet.runner.cgroups import Cgroup, claim_cgroup
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import read_log
-from loggos.fleet.runner.processes import open_pidfd, read_process
+from loggos.fleet.runner.processes import Process, open_pidfd, read_process
 from loggos.fleet.runner.protocol import MESSAGE_BYTES_MAX, VERSION, Message, encode, socket_address, take_messages
+from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import KILL_AGAIN_MS
 from loggos.fleet.runner.supervisor import Supervisor
 
@@ -33,6 +33,7 @@ SHUTDOWN_MS: Final = 30_000  # the longest grace of a task at SIGTERM; below sys
 ABANDONED_MS: Final = 1_000  # the grace of tasks after the owner has ended
 SHIM_EXIT_MS: Final = 3_000  # after the grace, until a shim is killed
 RECOVERY_MS: Final = 20_000  # for the processes of an earlier runner to die
+UNUSED_MS: Final = 5_000  # without a task or a call, until a runner that was started on demand exits
 OWNER_POLL_MS: Final = 1_000  # where the system has no pidfd
 
 
@@ -87,10 +88,9 @@ def _listen(layout: Layout) -> socket.socket:
     return listener
 
 
-def serve(directory: Path, hidden: Sequence[Path] = (), owner_pid: int = 0, may_use_cgroups: bool = True) -> None:
-    """Run a runner until it is shut down, or until the process `owner_pid` ends. Raises RunnerStartError or OSError."""
-    layout = Layout(directory.resolve())
-    hidden = [path.resolve() for path in hidden]
+def serve(settings: RunnerSettings) -> None:
+    """Run a runner until it is shut down. Raises RunnerStartError or OSError."""
+    layout = Layout(Path(settings.directory).resolve())
     layout.create()
     os.chdir("/")
     if not _try_lock(os.open(layout.lock, os.O_RDWR | os.O_CREAT, 0o600)):
@@ -100,13 +100,13 @@ def serve(directory: Path, hidden: Sequence[Path] = (), owner_pid: int = 0, may_
     identity = layout.lock.stat()
     claim = partial(claim_cgroup, f"loggos-{identity.st_dev:x}-{identity.st_ino:x}")
     shims_lock = os.open(layout.shims_lock, os.O_RDWR | os.O_CREAT, 0o600)
-    cgroup = claim() if may_use_cgroups else None
+    cgroup = claim() if settings.may_use_cgroups else None
     try:
         _clear_predecessor(layout, cgroup, shims_lock)
         if cgroup is not None and not all(path.exists() for path in cgroup.directories.values()):
             cgroup = claim()  # the last shim of the earlier runner has removed it
         selector = selectors.DefaultSelector()
-        Server(layout, Supervisor(layout, cgroup, hidden, selector, shims_lock), selector, owner_pid).run()
+        Server(settings, layout, Supervisor(settings, layout, cgroup, selector, shims_lock), selector).run()
     finally:
         layout.socket.unlink(missing_ok=True)
         if cgroup is not None:
@@ -116,7 +116,9 @@ def serve(directory: Path, hidden: Sequence[Path] = (), owner_pid: int = 0, may_
 class Server:
     """The runner's event loop. No call blocks it: a `status` or `shut_down` call that must wait is answered later."""
 
-    def __init__(self, layout: Layout, supervisor: Supervisor, selector: selectors.BaseSelector, owner_pid: int) -> None:
+    def __init__(
+        self, settings: RunnerSettings, layout: Layout, supervisor: Supervisor, selector: selectors.BaseSelector
+    ) -> None:
         self._layout = layout
         self._supervisor = supervisor
         self._selector = selector
@@ -127,14 +129,19 @@ class Server:
         self._listener = _listen(layout)
         selector.register(self._signals, selectors.EVENT_READ, self._on_signals)
         selector.register(self._listener, selectors.EVENT_READ, self._accept)
-        self._polled_owner = None
-        if owner_pid:
-            self._watch_owner(owner_pid)
+        self._exits_when_unused = settings.is_detached and not settings.owner_pid
+        self._polled_owner: Process | None = None
+        if settings.owner_pid:
+            self._watch_owner(settings.owner_pid)
 
     def run(self) -> None:
         """Serve until a shutdown has ended all tasks. Connections stay open, so their callers see the process exit."""
         while not (self._kill_at_ms and self._supervisor.is_idle):
-            for key, _ in self._selector.select(self._timeout_s()):
+            is_unused = self._exits_when_unused and self._supervisor.is_idle and not self._calls
+            events = self._selector.select(UNUSED_MS / 1000 if is_unused else self._timeout_s())
+            if is_unused and not events:
+                return
+            for key, _ in events:
                 key.data()
             if self._supervisor.is_clearing:
                 self._supervisor.collect()

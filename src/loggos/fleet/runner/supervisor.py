@@ -14,7 +14,6 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,10 +26,11 @@ from loggos.fleet.runner.kernel import close_descriptors, now_ms
 from loggos.fleet.runner.layout import Layout, remove_tree
 from loggos.fleet.runner.limits import measure
 from loggos.fleet.runner.logs import LogBudget
-from loggos.fleet.runner.ports import PortPool, usable_ports
+from loggos.fleet.runner.ports import PortPool
 from loggos.fleet.runner.processes import descendants, reap, send_signal
 from loggos.fleet.runner.protocol import Message, encode, launch_from_json, status_from_json, status_to_json, take_messages
 from loggos.fleet.runner.sandbox import explain, remove_scratch
+from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
 
 _STATUS_FILE: Final = "status.json"
@@ -53,14 +53,14 @@ class Supervisor:
     """The tasks of one runner. The shims' sockets are registered with `selector`, each with its handler as data."""
 
     def __init__(
-        self, layout: Layout, cgroup: Cgroup | None, hidden: Sequence[Path], selector: selectors.BaseSelector, shims_lock: int
+        self, settings: RunnerSettings, layout: Layout, cgroup: Cgroup | None, selector: selectors.BaseSelector, shims_lock: int
     ) -> None:
         self._layout = layout
         self._cgroup = cgroup
-        self._hidden = hidden
+        self._hidden = [Path(path).resolve() for path in settings.hidden]
         self._selector = selector
         self._shims_lock = shims_lock
-        self._ports = PortPool(usable_ports())
+        self._ports = PortPool(range(settings.ports[0], settings.ports[1] + 1))
         self._logs = LogBudget(layout)
         self._tasks: dict[int, _Task] = {}
         self._live: dict[int, _Task] = {}  # those that have not ended
