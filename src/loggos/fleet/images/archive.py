@@ -1,0 +1,166 @@
+"""Reads an image archive: the OCI image layout as a tar file, or the older format of `docker save`.
+
+Manifests and the configuration are verified against the digests that name them. A layer is verified against its digest in the
+manifest, if it has one, and after decompression against its `diff_id` in the configuration.
+"""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import json
+import os
+import posixpath
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import IO, Any, Final, cast
+
+from loggos.base.errors import LoggosError
+
+JSON_BYTES_MAX: Final = 4 << 20  # of an index, manifest or configuration; registries have the same limit
+INDEX_DEPTH_MAX: Final = 4  # of indexes within indexes
+MANIFESTS_MAX: Final = 256  # in one index
+LAYERS_MAX: Final = 256  # Docker allows 127
+
+_ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
+_GZIP: Final = b"\x1f\x8b"
+_ZSTD: Final = b"\x28\xb5\x2f\xfd"
+
+
+class ImageError(LoggosError):
+    """An image archive is damaged, unsafe or not for this host."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """One layer of an image. `digest` is "" where the archive names none."""
+
+    member: str
+    digest: str
+    diff_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class Image:
+    """An image for one platform, such as "linux/amd64". `settings` is the object "config" of its configuration."""
+
+    platform: str
+    settings: dict[str, Any]
+    layers: tuple[Layer, ...]
+
+
+def host_platform() -> str:
+    """Return the platform of the images that this host can run."""
+    machine = os.uname().machine
+    return f"linux/{_ARCHITECTURES.get(machine, machine)}"
+
+
+def _platform_of(values: dict[str, Any]) -> str:
+    return f"{values['os']}/{values['architecture']}"
+
+
+def _blob_name(digest: str) -> str:
+    return f"blobs/{digest.replace(':', '/')}"
+
+
+class _VerifyingReader:
+    """Passes a stream through, and compares it with a digest at the end."""
+
+    def __init__(self, stream: IO[bytes] | gzip.GzipFile, name: str, digest: str) -> None:
+        algorithm, _, self._expected = digest.partition(":")
+        if algorithm not in ("sha256", "sha512"):
+            raise ImageError(f"{name!r} has the digest {digest!r}, which is neither sha256 nor sha512")
+        self._stream = stream
+        self._name = name
+        self._hash = hashlib.new(algorithm)
+
+    def read(self, size: int) -> bytes:
+        data = self._stream.read(size)
+        self._hash.update(data)
+        return data
+
+    def verify(self) -> None:
+        while self.read(1 << 20):
+            pass
+        if self._hash.hexdigest() != self._expected:
+            raise ImageError(f"{self._name!r} does not match its digest: save the image again")
+
+
+class ImageArchive:
+    """An open archive. Malformed JSON in it raises ValueError, LookupError, TypeError or AttributeError."""
+
+    def __init__(self, archive: tarfile.TarFile) -> None:
+        self._archive = archive
+        self._members = {posixpath.normpath(member.name): member for member in archive}
+
+    def image_for(self, platform: str) -> Image:
+        """Return the one image for a platform. Raises ImageError."""
+        if "index.json" in self._members:
+            images = list(self._oci_images(self._json("index.json"), depth=0))
+        elif "manifest.json" in self._members:
+            images = [self._docker_image(entry) for entry in self._json("manifest.json")[:MANIFESTS_MAX]]
+        else:
+            raise ImageError("it has neither index.json nor manifest.json: write it with `docker save`, not `docker export`")
+        matching = [image for image in images if image.platform == platform]
+        if not matching:
+            found = ", ".join(sorted({image.platform for image in images})) or "no platform"
+            raise ImageError(f"it is for {found}, and this node is {platform}: build it with --platform {platform}")
+        if any(image != matching[0] for image in matching):
+            raise ImageError(f"it holds several images for {platform}: save only one")
+        return matching[0]
+
+    @contextmanager
+    def open_layer(self, layer: Layer) -> Iterator[tarfile.TarFile]:
+        """Yield a layer's entries as a stream. Raises ImageError, also afterwards if the content was not the expected one."""
+        if layer.digest:
+            _VerifyingReader(self._open(layer.member), layer.member, layer.digest).verify()
+        magic = self._open(layer.member).read(len(_ZSTD))
+        if magic == _ZSTD:
+            raise ImageError("its layers are compressed with zstd: save it with gzip, or uncompressed")
+        blob = self._open(layer.member)
+        content = _VerifyingReader(gzip.GzipFile(fileobj=blob) if magic.startswith(_GZIP) else blob, layer.member, layer.diff_id)
+        with tarfile.open(fileobj=cast("IO[bytes]", content), mode="r|", bufsize=1 << 16) as entries:
+            yield entries
+        content.verify()
+
+    def _open(self, name: str) -> IO[bytes]:
+        member = self._members.get(posixpath.normpath(name))
+        stream = self._archive.extractfile(member) if member else None  # follows links only within the archive
+        if stream is None:
+            raise ImageError(f"{name!r} is missing from it: save the image again")
+        return stream
+
+    def _json(self, name: str, digest: str = "") -> Any:
+        data = self._open(name).read(JSON_BYTES_MAX + 1)
+        if len(data) > JSON_BYTES_MAX:
+            raise ImageError(f"{name!r} is larger than {JSON_BYTES_MAX >> 20} MiB")
+        if digest:
+            _VerifyingReader(self._open(name), name, digest).verify()
+        return json.loads(data)
+
+    def _oci_images(self, index: dict[str, Any], depth: int) -> Iterator[Image]:
+        if depth >= INDEX_DEPTH_MAX or len(index["manifests"]) > MANIFESTS_MAX:
+            raise ImageError("its index is too large or too deeply nested")
+        for digest in dict.fromkeys(descriptor["digest"] for descriptor in index["manifests"]):
+            if _blob_name(digest) not in self._members:
+                continue  # `docker save` lists all platforms, but includes only those that were pulled
+            manifest = self._json(_blob_name(digest), digest)
+            if "manifests" in manifest:
+                yield from self._oci_images(manifest, depth + 1)
+            elif _blob_name(named := manifest["config"]["digest"]) in self._members:
+                configuration = self._json(_blob_name(named), named)
+                if configuration.get("os", "unknown") != "unknown":  # not a signature or an attestation
+                    yield _image(configuration, [(_blob_name(blob["digest"]), blob["digest"]) for blob in manifest["layers"]])
+
+    def _docker_image(self, entry: dict[str, Any]) -> Image:
+        hexadecimal = posixpath.basename(entry["Config"]).removesuffix(".json").removeprefix("sha256:")
+        return _image(self._json(entry["Config"], f"sha256:{hexadecimal}"), [(name, "") for name in entry["Layers"]])
+
+
+def _image(configuration: dict[str, Any], blobs: list[tuple[str, str]]) -> Image:
+    if len(blobs) > LAYERS_MAX:
+        raise ImageError(f"it has more than {LAYERS_MAX} layers")
+    layers = (Layer(*blob, diff_id) for blob, diff_id in zip(blobs, configuration["rootfs"]["diff_ids"], strict=True))
+    return Image(_platform_of(configuration), configuration.get("config") or {}, tuple(layers))

@@ -1,0 +1,116 @@
+"""Keeps unpacked images in a directory, each under the digest of its archive. A bundle appears only when it is complete."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import posixpath
+import tarfile
+import time
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from loggos.fleet.images.archive import JSON_BYTES_MAX, ImageArchive, ImageError, host_platform
+from loggos.fleet.images.rootfs import RootFileSystem
+from loggos.fleet.runner.containers import ROOT_DIRECTORY, SETTINGS_FILE
+from loggos.fleet.runner.layout import remove_tree
+
+UNUSED_KEPT: Final = 4  # bundles that no container uses, for reverts and for scheduled tasks (F10)
+RECENT_S: Final = 600  # a bundle that was requested this recently may be about to start, and is kept too
+_PARTIAL: Final = ".partial"
+_MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
+
+
+def ensure_bundle(archive: Path, bundle: Path) -> None:
+    """Unpack `archive` as `bundle` unless that exists, and remove old bundles beside it. Raises ImageError or OSError."""
+    bundle.parent.mkdir(parents=True, exist_ok=True)
+    with suppress(FileNotFoundError):
+        os.utime(bundle)
+        return
+    partial = bundle.with_name(_PARTIAL)
+    with bundle.with_name(".lock").open("wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if bundle.exists():
+            return
+        _evict(bundle.parent)
+        try:
+            _unpack(archive, partial)
+            os.sync()  # or a power failure could leave a complete bundle of empty files
+            partial.rename(bundle)
+        except (tarfile.TarError, zlib.error, EOFError) as error:
+            raise ImageError("it is not a complete tar archive: save the image again") from error
+        except _MALFORMED as error:
+            raise ImageError(f"it is malformed ({type(error).__name__}: {error}): save the image again") from error
+        finally:
+            remove_tree(partial)
+
+
+def _evict(cache: Path) -> None:
+    remove_tree(cache / _PARTIAL)
+    used_s = {path: path.stat().st_mtime for path in cache.iterdir() if path.is_dir()}
+    unused = [path for path in sorted(used_s, key=used_s.__getitem__) if not _has_container(path)]
+    for path in unused[:-UNUSED_KEPT]:
+        if time.time() - used_s[path] > RECENT_S:
+            remove_tree(path.rename(cache / _PARTIAL))
+
+
+def _has_container(bundle: Path) -> bool:
+    with suppress(FileNotFoundError), (bundle / SETTINGS_FILE).open("rb") as settings:
+        try:
+            fcntl.flock(settings, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+def _unpack(path: Path, bundle: Path) -> None:
+    bundle.mkdir()
+    root = RootFileSystem(bundle / ROOT_DIRECTORY)
+    with tarfile.open(path) as opened:
+        archive = ImageArchive(opened)
+        image = archive.image_for(host_platform())
+        for layer in image.layers:
+            with archive.open_layer(layer) as entries:
+                root.apply(entries)
+    settings = {
+        "command": [*_strings(image.settings, "Entrypoint"), *_strings(image.settings, "Cmd")],
+        "environment": dict(variable.partition("=")[::2] for variable in _strings(image.settings, "Env")),
+        "directory": posixpath.join("/", image.settings.get("WorkingDir") or ""),
+        **_account(root, image.settings.get("User") or "0"),
+    }
+    (bundle / SETTINGS_FILE).write_text(json.dumps(settings), "utf-8")
+
+
+def _strings(settings: dict[str, Any], key: str) -> list[str]:
+    values = settings.get(key) or []
+    if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
+        raise ImageError(f"its {key} is not a list of strings")
+    return values
+
+
+def _table(root: RootFileSystem, name: str) -> list[list[str]]:
+    """Return the rows of /etc/passwd or /etc/group."""
+    path = root.resolve(name)
+    if not path.is_file():
+        return []
+    with path.open(encoding="utf-8", errors="replace") as file:
+        return [line.split(":") for line in file.read(JSON_BYTES_MAX).splitlines() if line.count(":") >= 3]
+
+
+def _account(root: RootFileSystem, named: str) -> dict[str, Any]:
+    """Return the uid, gid and home of an image's User, which is USER or USER:GROUP, each a name or a number."""
+    user, _, group = named.partition(":")
+    account = next((row for row in _table(root, "/etc/passwd") if len(row) >= 6 and user in (row[0], row[2])), None)
+    if account is None and not user.isdecimal() and user != "root":
+        raise ImageError(f"its user {user!r} is not in its /etc/passwd")
+    uid, gid, home = (account[2], account[3], account[5]) if account else (user if user.isdecimal() else "0", "0", "/")
+    if group.isdecimal():
+        gid = group
+    elif group:
+        gid = next((row[2] for row in _table(root, "/etc/group") if row[0] == group), "")
+        if not gid:
+            raise ImageError(f"its group {group!r} is not in its /etc/group")
+    return {"uid": int(uid), "gid": int(gid), "home": home}
