@@ -7,20 +7,19 @@ import socket
 import ssl
 from collections.abc import Sequence
 from contextlib import closing
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.security.access import NODE_SECRET_PURPOSE
 from loggos.security.basic_auth import format_basic
-from loggos.security.profile import Profile
-from loggos.security.secrets_directory import SecretsDirectory
-from loggos.security.state_machine import NODE_USER
-from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 from loggos.security.tls_errors import NEEDS_PROFILE, describe_tls_failure
+
+if TYPE_CHECKING:  # What only a secured cluster needs is imported late, so that other commands start faster.
+    from loggos.security.profile import Profile
+    from loggos.security.secrets_directory import SecretsDirectory
 
 CONNECT_TIMEOUT_S: Final = 5.0
 CALL_TIMEOUT_S: Final = 30.0
@@ -93,6 +92,8 @@ def open_connection(address: str, context: ssl.SSLContext | None) -> http.client
     connection.sock = socket.create_connection((host, port), CONNECT_TIMEOUT_S)
     connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if context is not None:
+        from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
+
         connection.sock = context.wrap_socket(connection.sock, server_hostname=CLUSTER_SERVER_NAME)
     return connection
 
@@ -131,6 +132,10 @@ def node_profile(secrets: SecretsDirectory, cluster: Sequence[str], consoles: Se
 
     With them, an operator who can read that directory can create the cluster's first user.
     """
+    from loggos.security.access import NODE_SECRET_PURPOSE
+    from loggos.security.profile import Profile
+    from loggos.security.state_machine import NODE_USER
+
     secret = secrets.keys(NODE_SECRET_PURPOSE)[0].hex()
     return Profile(tuple(cluster), tuple(consoles), NODE_USER, secret, secrets.ca_bundle())
 

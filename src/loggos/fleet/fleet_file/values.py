@@ -12,10 +12,8 @@ from datetime import UTC, datetime
 from fractions import Fraction
 from math import ceil
 from typing import Final
-from zoneinfo import available_timezones
 
 from loggos.base.errors import InputError
-from loggos.fleet.scheduler.specs import Constraint, Match
 from loggos.fleet.workloads import READY_TCP, LabelConstraint
 
 SHELL: Final = ("/bin/sh", "-c")
@@ -174,6 +172,8 @@ def parse_route(value: object) -> str:
 
 def parse_constraint(value: object) -> LabelConstraint:
     """Parse a requirement on a node's label, such as "zone = a", "zone in a, b", "disk exists" or "cores >= 8"."""
+    from loggos.fleet.scheduler.specs import Constraint, Match  # imported late, so that `loggos run` starts faster
+
     found = _CONSTRAINT.fullmatch(parse_text(value).strip())
     if found is None:
         raise InputError(
@@ -207,6 +207,8 @@ def parse_cron(value: object) -> str:
 
 def parse_zone(value: object) -> str:
     """Return the IANA name of a time zone, or "" for UTC."""
+    from zoneinfo import available_timezones
+
     zone = parse_text(value)
     if zone == "UTC":
         return ""
