@@ -12,7 +12,7 @@ from typer import Argument, Option
 from loggos.base.errors import InputError
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
-from loggos.cli.fleet.connect import NameArgument, file_system, fleet_client
+from loggos.cli.fleet.connect import NameArgument, fleet_client
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.rollout import Progress, await_rollout, explain, require_success, watch
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
@@ -68,7 +68,7 @@ def apply(
     with fleet_client(cluster) as api:
         _submit(api, read, _without_uploads(read), is_dry_run=True)  # A refusal should come before the upload.
         report = (lambda line: None) if as_json else (lambda line: print(text.one_line(line), flush=True))
-        specs = upload_sources(read, None if dry_run else lambda: file_system(api), vendor=vendor, report=report)
+        specs = upload_sources(read, api, vendor=vendor, report=report, is_dry_run=dry_run)
         applied = _submit(api, read, specs, is_dry_run=dry_run)
         if not as_json:
             _show_applied(applied, [queue.name for queue in read.queues], is_dry_run=dry_run)

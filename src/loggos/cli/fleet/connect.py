@@ -9,7 +9,6 @@ from typer import Argument
 from loggos.cli.framework import current_profile, names_cluster
 
 if TYPE_CHECKING:
-    from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.fleet.api import FleetClient
     from loggos.security.profile import Profile
 
@@ -24,13 +23,6 @@ def fleet_client(cluster: str) -> FleetClient:
     if profile is None and not names_cluster(cluster):
         cluster, profile = _own_node() or (cluster, None)
     return FleetClient(cluster, profile)
-
-
-def file_system(api: FleetClient) -> LoggosFileSystem:
-    """Return the files of the same cluster, as the same user."""
-    from loggos.client.files.filesystem import LoggosFileSystem
-
-    return LoggosFileSystem(api.cluster, profile=api.profile)
 
 
 def _own_node() -> tuple[str, Profile | None] | None:

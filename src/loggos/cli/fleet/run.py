@@ -17,7 +17,7 @@ from typer import Argument, Option
 
 from loggos.base.errors import InputError, LoggosError
 from loggos.cli.exit_codes import CommandError, Situation, warn
-from loggos.cli.fleet.connect import NameArgument, file_system, fleet_client
+from loggos.cli.fleet.connect import NameArgument, fleet_client
 from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.text import print_json
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
@@ -145,7 +145,7 @@ def _with_folder(api: FleetClient, spec: WorkloadSpec, folder: Path) -> Workload
     from loggos.app.fleet.uploads import upload_folder
 
     submit(api, spec, is_dry_run=True)  # A refusal should come before the upload.
-    return msgspec.structs.replace(spec, code=upload_folder(folder, lambda: file_system(api)))
+    return msgspec.structs.replace(spec, code=upload_folder(folder, api, report=warn))
 
 
 def _run(api: FleetClient, spec: WorkloadSpec, *, is_detached: bool, as_json: bool) -> None:

@@ -81,7 +81,7 @@ class LogApi:
             if logs.output or logs.is_finished or logs.cursor.notes != known_notes or loop.time() >= deadline_s:
                 return logs
             arguments = msgspec.structs.replace(arguments, cursor=logs.cursor)
-            if find_rows(self._context.machine, call, arguments.name).tasks == rows.tasks:
+            if find_rows(self._context.machine, call, arguments.name) == rows:
                 await self._context.changed(min(pause_s, deadline_s - loop.time()))
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
