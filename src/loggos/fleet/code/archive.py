@@ -1,0 +1,108 @@
+"""Packs a folder into a tar archive whose bytes depend only on names, contents and executable bits, and unpacks one safely.
+
+The archive is not compressed, because two builds of zlib compress differently, which would give one folder two digests.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import tarfile
+from collections.abc import Callable, Iterable
+from io import BufferedIOBase
+from pathlib import Path, PurePosixPath
+from typing import IO, Final, NamedTuple
+
+from loggos.base.errors import InputError
+
+LOCK_NAME: Final = "loggos.lock"  # the locked requirements, in the user's folder and in the archive
+WHEELS_NAME: Final = ".loggos-wheels"  # the folder of vendored wheels in the archive
+FILES_MAX: Final = 50_000  # more are a data set or an installed environment, and would slow down the start of every task
+DISK_RESERVE_BYTES: Final = 256 << 20  # stays free for the node's own data (safety rule F10)
+
+
+class Member(NamedTuple):
+    """A file at `source`, or a symbolic link to `link`, and its name in the archive."""
+
+    name: str
+    source: Path
+    size_bytes: int = 0
+    is_executable: bool = False
+    link: str = ""
+
+
+def digest_of(file: IO[bytes]) -> str:
+    """Return the SHA-256 digest of a whole open file in hexadecimal, and rewind the file."""
+    assert isinstance(file, BufferedIOBase)
+    file.seek(0)
+    digest = hashlib.file_digest(file, "sha256").hexdigest()
+    file.seek(0)
+    return digest
+
+
+def require_free_space(folder: Path, size_bytes: int) -> None:
+    """Raise InputError unless so many bytes can be written to `folder` without using the node's reserve."""
+    free_bytes = shutil.disk_usage(folder).free
+    if size_bytes + DISK_RESERVE_BYTES > free_bytes:
+        raise InputError(
+            f"the disk of {folder} has {free_bytes >> 20:,} MiB free, which is too little for {size_bytes >> 20:,} MiB of code "
+            f"and the node's reserve of {DISK_RESERVE_BYTES >> 20} MiB: free some space"
+        )
+
+
+def pack(members: Iterable[Member], file: IO[bytes]) -> None:
+    """Write an archive to an open file. Raises InputError if a member cannot be read."""
+    with tarfile.open(fileobj=file, mode="w", format=tarfile.PAX_FORMAT, encoding="utf-8") as archive:
+        for member in sorted(members):
+            header = tarfile.TarInfo(member.name)
+            header.mode = 0o755 if member.is_executable else 0o644
+            if member.link:
+                header.type = tarfile.SYMTYPE
+                header.linkname = member.link
+                archive.addfile(header)
+                continue
+            try:
+                with member.source.open("rb") as content:
+                    header.size = os.fstat(content.fileno()).st_size
+                    archive.addfile(header, content)
+            except OSError as error:
+                raise InputError(f"{member.source} cannot be packed: {error.strerror or error}") from error
+
+
+def unpack(file: IO[bytes], folder: Path, is_wanted: Callable[[PurePosixPath], bool]) -> None:
+    """Unpack the wanted members into an empty folder. Raises InputError for an archive that `pack` cannot have written.
+
+    Links are created last, so no file is written through one, and all must lead to a place inside the folder.
+    """
+    root = folder.resolve()
+    links: list[tuple[Path, str]] = []
+    try:
+        with tarfile.open(fileobj=file, mode="r:", encoding="utf-8") as archive:
+            for count, header in enumerate(archive):
+                name = PurePosixPath(header.name)
+                is_plain = header.issym() or (header.isreg() and not header.issparse())
+                if not is_plain or name.is_absolute() or ".." in name.parts or count >= 2 * FILES_MAX:
+                    raise InputError(f"the archive has the unsafe member {header.name!r}: upload it with `loggos fleet apply`")
+                if not is_wanted(name):
+                    continue
+                (root / name).parent.mkdir(parents=True, exist_ok=True)
+                if header.issym():
+                    links.append((root / name, header.linkname))
+                else:
+                    _extract(archive, header, root / name)
+    except tarfile.TarError as error:
+        raise InputError(f"the archive is not valid ({error}): upload it with `loggos fleet apply`") from None
+    for path, target in links:
+        path.symlink_to(target)
+    for path, _ in links:
+        if not Path(os.path.realpath(path)).is_relative_to(root):
+            raise InputError(f"the archive's link {path.name!r} leads outside its folder: upload it with `loggos fleet apply`")
+
+
+def _extract(archive: tarfile.TarFile, header: tarfile.TarInfo, path: Path) -> None:
+    content = archive.extractfile(header)
+    assert content is not None, header.name
+    with path.open("xb") as target:
+        shutil.copyfileobj(content, target)
+    path.chmod(0o755 if header.mode & 0o100 else 0o644)

@@ -1,0 +1,1 @@
+"""Tests of uploaded folders and their environments."""
