@@ -86,17 +86,22 @@ class AgentProcess(NodeChild):
 
     def host_components(self, agent: Agent, components: Sequence[object]) -> list[object]:
         """Build the components that use real files, threads or sockets. `components` are the others."""
-        return [self._secret_store]
+        from loggos.app.fleet.code_api import CodeApi
+
+        return [self._secret_store, CodeApi(self.code_store, self.private_directory)]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""
+        from loggos.app.fleet.code_launch import CodeStep
+        from loggos.app.fleet.code_store import CodeStore
         from loggos.fleet.secrets.credentials import TaskCredentials
         from loggos.fleet.secrets.store import SecretStore
 
         tls = self.security.tls
         self._secret_store = SecretStore(agent, tls.secrets.sealing_keys if tls is not None else tuple)
         credentials = TaskCredentials(agent, tls.contexts.client_bundle if tls is not None else None)
-        return [self._secret_store.deliver, credentials.admit]
+        self.code_store = CodeStore(agent)
+        return [CodeStep(agent, self.code_store), self._secret_store.deliver, credentials.admit]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

@@ -94,7 +94,7 @@ def unpack(file: IO[bytes], folder: Path, is_wanted: Callable[[PurePosixPath], b
     except tarfile.TarError as error:
         raise InputError(f"the archive is not valid ({error}): upload it with `loggos fleet apply`") from None
     for path, target in links:
-        path.symlink_to(target)
+        path.symlink_to(target)  # fails if another member is below it, because its parent folders exist already
     for path, _ in links:
         if not Path(os.path.realpath(path)).is_relative_to(root):
             raise InputError(f"the archive's link {path.name!r} leads outside its folder: upload it with `loggos fleet apply`")

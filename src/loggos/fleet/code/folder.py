@@ -22,16 +22,9 @@ IGNORE_NAME: Final = ".loggosignore"
 FOLDER_BYTES_MAX: Final = 256 << 20  # each task gets a copy of its own; data belongs in Loggos files
 LARGEST_NAMED: Final = 5  # files, in the error about a folder's size
 ALWAYS_IGNORED: Final = (
-    ".git",
-    ".venv",
-    "__pycache__",
-    ".env",
-    ".env.*",
-    ".DS_Store",
-    ".mypy_cache",
-    ".pytest_cache",
-    ".ruff_cache",
-)
+    ".git", ".venv", "__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache",
+    ".env", ".env.*", "*.profile", "loggos-data/",  # these hold secrets
+)  # fmt: skip
 # A folder with one of these is a virtual environment, a node's data with its secrets, or a runner's directory.
 _FOREIGN_MARKS: Final = (("pyvenv.cfg",), ("identity.json", "journal"), ("runner.lock", "tasks"))
 _ADVICE: Final = f"list it in {IGNORE_NAME}"
