@@ -18,6 +18,7 @@ CHANGES_KEPT: Final = 50  # of one workload
 APPLY_SPECS_MAX: Final = 100
 COMMAND_ROWS_MAX: Final = 256  # that one command creates, places or drops; thus also the size of a gang
 COUNT_MAX: Final = 1_000  # the replicas of a service, or the tasks of a run
+MISSED_RUNS_MAX: Final = 1_000  # of a schedule, that are counted after an outage
 
 # The size of a row.
 NAME_CHARS_MAX: Final = 63  # a DNS label, so that a name is also valid in a host name and in Kubernetes

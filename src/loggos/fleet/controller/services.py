@@ -21,6 +21,7 @@ from loggos.fleet.workloads import PROXY
 
 RESTARTS_MAX: Final = 3  # of a replica during its rollout; a crash loop need not wait for `start_ms` to be reverted
 PREPARE_MS_MAX: Final = 15 * 60_000  # for a node to build an environment, which may compile large packages
+_FOR_ROOM: Final = ", and its successor needs its room"
 
 
 class Replicas:
@@ -207,13 +208,16 @@ class ServicePlanner:
     def make_room(self, step: Step, replicas: Replicas, old: Sequence[Task], nodes: Sequence[FleetNode]) -> None:
         """Stop one old replica before its successor starts, if that fits nowhere, but would fit without the old one."""
         step.recheck()
-        if step.fits(step.spec, nodes):
+        # If another workload has taken the room that was made last, making more could take the whole service down.
+        placed = max(step.workload.rollout_index, *(task.token for task in replicas.good))
+        tasks = step.machine.tasks_of(step.workload.name)
+        if step.fits(step.spec, nodes) or any(task.term > placed and task.stop_reason.endswith(_FOR_ROOM) for task in tasks):
             return
         for task in old:
             # Its end frees room on its own node, and on other nodes only through the limit of a queue.
             affected = [node for node in nodes if node.node == task.node or len(step.machine.queues)]
             if step.fits(step.spec, affected, without=task):
-                step.end(task, f"{replicas.why_old(task)}, and its successor needs its room")
+                step.end(task, replicas.why_old(task) + _FOR_ROOM)
                 return
 
     # --- the end of a rollout ------------------------------------------------------------------------------------------------

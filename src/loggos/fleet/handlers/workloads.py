@@ -8,7 +8,16 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.bounds import ACTIVE_RUNS_MAX, APPLY_SPECS_MAX, COUNT_MAX, LIST_ITEMS_MAX, QUEUES_MAX, WORKLOADS_MAX, clipped
+from loggos.fleet.bounds import (
+    ACTIVE_RUNS_MAX,
+    APPLY_SPECS_MAX,
+    COUNT_MAX,
+    LIST_ITEMS_MAX,
+    MISSED_RUNS_MAX,
+    QUEUES_MAX,
+    WORKLOADS_MAX,
+    clipped,
+)
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.controller.commands import EndRun, FailRollout, FinishRollout, Halt
 from loggos.fleet.handlers.revisions import RevisionSteps, allowed_replicas, declared_replicas
@@ -213,8 +222,9 @@ class WorkloadHandlers(RevisionSteps):
         run = self._add_run(workload, stamps, due_wall_ms, is_blocked)
         self.workloads.put(replace(workload, term=int(index), due_wall_ms=due_wall_ms or workload.due_wall_ms, idle_ms=0))
         if command.missed_count:
+            count = command.missed_count if command.missed_count < MISSED_RUNS_MAX else f"{MISSED_RUNS_MAX} or more"
             missed = tuple(("due_wall_ms", str(each)) for each in command.missed[-LIST_ITEMS_MAX:])
-            self._record(spec.name, stamps, f"missed {command.missed_count} of its runs before run {run}", inputs=missed)
+            self._record(spec.name, stamps, f"missed {count} of its runs before run {run}", inputs=missed)
         if is_blocked:
             self._record(spec.name, stamps, f"skipped run {run}, because run {active[0].id} was still active")
         elif not due_wall_ms:
