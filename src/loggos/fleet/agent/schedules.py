@@ -33,7 +33,7 @@ _FIRST_WINDOW_MS: Final = 60_000
 
 
 def check_cron(text: str, zone: str = "") -> str:
-    """Return what is wrong with a schedule, or "". It has five fields as in Debian's cron, or six of which the first is seconds."""
+    """Return what is wrong with a schedule, or "". It has five fields as in Debian's cron, or six with seconds first."""
     try:
         _zone(zone)
     except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -107,7 +107,7 @@ class Timetable:
         known = self._outlooks.get(workload.name)
         if known is not None and known.after_ms > now_ms:
             known = None
-        if known is not None and known.term == workload.term:
+        if known is not None and known.term == workload.term and (known.due_ms is None or now_ms < known.due_ms):
             return known
         # A time in the future was recorded while a clock was ahead. Waiting for it would silence the schedule (F9).
         recorded = [workload.scheduled_wall_ms, *(run.due_wall_ms for run in self._tables.runs_of(workload.name))]

@@ -148,19 +148,30 @@ class ServicePlanner:
                 old[task.node] = task
 
         new = [NewTask(wanted_node=node) for node in nodes if node not in good and node not in old]
-        outdated = [node for node in old if node in nodes]
-        if outdated and not new and not step.commands and replicas.is_settled:
-            node = next((node for node in outdated if node in good), outdated[0])
-            if node in good:
-                self.make_room(step, replicas, [old[node]], [nodes[node]])
-            elif step.spec.name == PROXY:  # its port is the node's, so two cannot run at once
-                step.end(old[node], replicas.why_old(old[node]))
-            else:
-                new = [NewTask(replaces=old[node].id, wanted_node=node)]
-        # A proxy's successor waits for that port.
-        closing = {task.node for task in step.tasks if not task.is_active and step.spec.name == PROXY}
-        if new and self.may_create(step):
-            step.create([each for each in new if each.wanted_node not in closing])
+        if new:
+            # A proxy's port is its node's and not its specification's, so the scheduler would not make it wait for that port.
+            closing = {task.node for task in step.tasks if not task.is_active and step.spec.name == PROXY}
+            if self.may_create(step):
+                step.create([each for each in new if each.wanted_node not in closing])
+        elif not step.commands and replicas.is_settled:
+            self.update_next_node(step, replicas, [task for task in old.values() if task.node in nodes])
+
+    def update_next_node(self, step: Step, replicas: Replicas, outdated: Sequence[Task]) -> None:
+        """Take the next step in the update of a service on every node, unless a replica is about to be placed."""
+        nodes = step.machine.nodes
+        waiting = [task.wanted_node for task in replicas.good if task.state is TaskState.PENDING]
+        if not outdated or step.fits(step.spec, (nodes[node] for node in waiting)):
+            return
+        task = next((each for each in outdated if each.node in waiting), outdated[0])
+        if task.node in waiting:
+            self.make_room(step, replicas, [task], [nodes[task.node]])
+        elif step.spec.name != PROXY:
+            if self.may_create(step):
+                step.create([NewTask(replaces=task.id, wanted_node=task.node)])
+        elif step.fits(step.spec, [nodes[task.node]], without=task):
+            step.end(task, replicas.why_old(task))
+        else:
+            step.recheck()
 
     def _why_unwanted(self, step: Step, task: Task) -> str:
         """Return why a service on every node should have no replica where this one is, or ""."""
@@ -214,6 +225,8 @@ class ServicePlanner:
         if step.fits(step.spec, nodes) or any(task.term > placed and task.stop_reason.endswith(_FOR_ROOM) for task in tasks):
             return
         for task in old:
+            if task.doubted_ms and not task.is_orphaned and step.machine.nodes[task.node].is_live:
+                continue  # its node is back, and is about to adopt it
             # Its end frees room on its own node, and on other nodes only through the limit of a queue.
             affected = [node for node in nodes if node.node == task.node or len(step.machine.queues)]
             if step.fits(step.spec, affected, without=task):
