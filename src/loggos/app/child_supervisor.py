@@ -114,8 +114,8 @@ class ChildrenService(NodeService):
     @property
     def is_serving(self) -> bool:
         """Whether all child processes are live. The agent of a cluster that is still being upgraded is not waited for."""
-        level = self._replica.level
-        return all(self._is_live(each.PROCESS) or REGISTRATIONS_LEVEL <= level < each.machine.LEVEL for each in self._served)
+        inactive = self._replica.registry.inactive if self._replica.level >= REGISTRATIONS_LEVEL else {}
+        return all(self._is_live(service.PROCESS) or service.machine.ID in inactive for service in self._served)
 
     @property
     def crash_loops(self) -> dict[str, str]:

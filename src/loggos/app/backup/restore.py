@@ -184,8 +184,8 @@ class Restore:
         for task in [task for task in fleet.tasks if task.holds_room]:
             fleet.tasks.put(replace(task, epoch=0, is_orphaned=True))
             self._apply(FLEET, Lose(task=task.id, epoch=0))
-        for table in (fleet.nodes, fleet.marks):
-            table.replace_contents(table.empty_copy())
+        fleet.nodes.replace_contents(fleet.nodes.empty_copy())
+        fleet.marks.replace_contents(fleet.marks.empty_copy())
 
     def _apply(self, machine: int, command: Command) -> None:
         """Apply a command to the state machine with this id, as if it were the next entry of the log."""

@@ -72,10 +72,11 @@ class AgentProcess(NodeChild):
     def components(self, agent: Agent) -> list[object]:
         """Build the components that use only the agent's context, and so also run in the simulator."""
         from loggos.fleet.agent.placer import Placer
+        from loggos.fleet.agent.schedules import Schedules
         from loggos.fleet.api.logs import LogApi
         from loggos.fleet.api.workloads import WorkloadApi
 
-        return [Placer(agent), WorkloadApi(agent), LogApi(agent)]
+        return [Placer(agent), Schedules(agent), WorkloadApi(agent), LogApi(agent)]
 
     # --- the host ---------------------------------------------------------------------------------------------------------------
 
@@ -118,13 +119,13 @@ class AgentProcess(NodeChild):
         section = self.section
         if Path(section.directory).resolve().is_relative_to(Path(self.config.data).resolve()):
             raise ConfigError(f"fleet.directory is inside {self.config.data}, which tasks must not read: name another")
-        hidden = [
-            path for path in (self.config.data, self.config.security.secrets, self.config.security.key, *section.hidden) if path
-        ]
+        security = self.config.security
+        hidden = [path for path in (self.config.data, security.secrets, security.key, *section.hidden) if path]
         return RunnerClient(
             section.directory,
             owner_pid=section.owner_pid,
             hidden=hidden,
+            ports=section.task_ports,
             may_start=section.runner == "agent",
         )
 

@@ -56,7 +56,7 @@ class FleetNodeService(ChildService):
             return {}
         node = cast(FleetStateMachine, self.machine).nodes.get(config.id)
         registration = self.context.members.registrations.get((config.id, AGENT))
-        if self._replica.level < self.machine.LEVEL:
+        if self._replica.level < FleetStateMachine.LEVEL:
             waits_for = "the other nodes' upgrade"
         elif registration is None:
             waits_for = "its agent"
