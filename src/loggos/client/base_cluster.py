@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from loggos.base.errors import ClientError
@@ -16,6 +17,7 @@ from loggos.security.kafka_settings import librdkafka_settings, settings_like_ka
 
 if TYPE_CHECKING:  # these modules need fsspec or confluent-kafka, which are optional
     from loggos.client.files.filesystem import LoggosFileSystem
+    from loggos.client.fleet.service import Service
     from loggos.client.streams.topic import BrokerAccess
 
 
@@ -49,6 +51,18 @@ class BaseCluster(ABC):
     @abstractmethod
     def _new_context(self) -> RecipeContext:
         """Create the object through which locks and other recipes use the session, either from threads or from asyncio."""
+
+    def service(self, name: str) -> Service:
+        """Return the fleet's service called `name`, as the source of a pool: `Pool(cluster.service("api"))`.
+
+        The pool follows the service's ready replicas until the pool is closed. This call contacts no server.
+        """
+        from loggos.client.fleet.api import FleetClient
+        from loggos.client.fleet.service import Service
+
+        if not isinstance(name, str) or not name:
+            raise ClientError(f"{name!r} is not the name of a service: `loggos fleet ls` lists them")
+        return Service(name, partial(FleetClient, self._session.hosts, self._session.profile))
 
     def _shared_brokers(self) -> BrokerAccess:
         """Return the Kafka connection state that all topics of this client share, creating it on first use.

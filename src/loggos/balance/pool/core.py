@@ -74,6 +74,7 @@ class PoolCore:
         self._endpoints: tuple[Endpoint, ...] = ()
         self._by_name: dict[str, Endpoint] = {}
         self._counters: dict[str, EndpointCounters] = {}
+        self._removed: dict[str, EndpointCounters] = {}  # of the endpoints that had requests in flight when they were removed
         self._abandoned: deque[Assignment] = deque()
         self._closed = False
 
@@ -85,7 +86,18 @@ class PoolCore:
             self._balancer.update(endpoints, self.clock())  # first, because the policy may reject the endpoints
             self._endpoints = tuple(endpoints)
             self._by_name = {endpoint.name: endpoint for endpoint in endpoints}
-            self._counters = {name: self._counters.get(name) or EndpointCounters() for name in self._by_name}
+            before = self._removed | self._counters
+            self._counters = {name: before.pop(name, None) or EndpointCounters() for name in self._by_name}
+            self._removed = {name: counters for name, counters in before.items() if counters.in_flight}
+            for counters in self._removed.values():
+                counters.healthy = True  # if the endpoint returns, as it then is for the balancer
+
+    def busy(self) -> set[str]:
+        """Return the names of the endpoints that have requests in flight, including endpoints that have been removed."""
+        with self._lock:
+            while self._abandoned:
+                self._settle(self._abandoned.popleft(), self.clock(), None, None)
+            return {name for name, counters in (self._removed | self._counters).items() if counters.in_flight}
 
     def members(self) -> tuple[Endpoint, ...]:
         """Return all endpoints of the load balancing pool, whether or not they are healthy."""

@@ -1,23 +1,39 @@
 """Endpoint discovery: validates the lists of endpoints that users give to a pool, and polls their sources.
 
 A pool accepts addresses ("host:port"), `Endpoint` objects with any unique name, or a source of either. A source is a function, a
-coroutine function, or an asynchronous iterator that yields the list after every change.
+coroutine function, an asynchronous iterator that yields the list after every change, or a service of the fleet.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Sequence
 from math import isfinite
+from typing import Protocol, runtime_checkable
 
 from loggos.balance.types import Endpoint
 from loggos.base.errors import ConfigError
 from loggos.base.limits import POOL_ENDPOINTS_MAX
 
+
+@runtime_checkable
+class DrainingSource(Protocol):
+    """A source that keeps a removed endpoint running until the pool has no request on it, as `cluster.service(name)` does."""
+
+    def subscribe(
+        self, replace: Callable[[list[str]], None], busy: Callable[[], Collection[str]], failed: Callable[[Exception], None]
+    ) -> Callable[[], None]:
+        """Call `replace` with each list of addresses, from any thread, and return the function that ends the subscription.
+
+        `busy` returns the addresses that have requests in flight, and `failed` takes the reason why there is no list.
+        """
+        ...
+
+
 EndpointList = Iterable[str | Endpoint]
 PollSource = Callable[[], EndpointList | Awaitable[EndpointList]]
-EndpointSource = EndpointList | PollSource | AsyncIterable[EndpointList]
+EndpointSource = EndpointList | PollSource | AsyncIterable[EndpointList] | DrainingSource
 
 
 def split_address(name: str) -> tuple[str, int]:

@@ -15,7 +15,7 @@ from concurrent.futures import TimeoutError as FutureTimeoutError
 
 from loggos.balance.pool.background import BackgroundLoop
 from loggos.balance.pool.core import PoolCore
-from loggos.balance.pool.discovery import EndpointSource, PollSource, parse_endpoints, poll_source
+from loggos.balance.pool.discovery import DrainingSource, EndpointSource, PollSource, parse_endpoints, poll_source
 from loggos.balance.pool.error_attribution import is_local_error
 from loggos.balance.pool.errors import NoEndpointError
 from loggos.balance.pool.health_checks import Check, Probe
@@ -60,7 +60,10 @@ class PoolMaintenance:
         self._first_endpoints: Future[None] = Future()
         self._poll: PollSource | None = None
         self._watch: AsyncIterable[object] | None = None
-        if isinstance(source, AsyncIterable):
+        self._draining: DrainingSource | None = None
+        if isinstance(source, DrainingSource):
+            self._draining = source
+        elif isinstance(source, AsyncIterable):
             self._watch = source
         elif callable(source):
             self._poll = source
@@ -120,6 +123,8 @@ class PoolMaintenance:
             self._background.spawn(lambda: self._keep_polling())
         if self._watch is not None:
             self._background.spawn(lambda: self._keep_watching())
+        if self._draining is not None:
+            self._background.spawn(lambda: self._stay_subscribed())
         if self._check is not None:
             self._background.spawn(lambda: self._keep_checking())
 
@@ -158,6 +163,16 @@ class PoolMaintenance:
             except Exception as error:  # as in `_keep_polling`
                 self._record_source_error(error)
             await asyncio.sleep(self._refresh_s * self._jitter.uniform(0.9, 1.1))
+
+    async def _stay_subscribed(self) -> None:
+        assert self._draining is not None
+        unsubscribe = self._draining.subscribe(
+            lambda addresses: self.set(parse_endpoints(addresses)), self._core.busy, self._record_source_error
+        )
+        try:
+            await asyncio.Event().wait()  # until the pool or its event loop is closed
+        finally:
+            unsubscribe()
 
     def _record_source_error(self, error: Exception) -> None:
         self._source_error = f"{type(error).__name__}: {error}"

@@ -46,7 +46,7 @@ class Pool:
         result = await pool.call(fetch, idempotent=True, deadline_s=2.0)
 
     - `endpoints`: a list of "host:port" addresses or `Endpoint` objects. It may also be a function or coroutine function that
-      returns such a list, or an asynchronous iterator that yields one after every change.
+      returns such a list, an asynchronous iterator that yields one after every change, or `cluster.service(name)`.
     - `policy`: a name in `loggos.balance.policies.POLICIES`, or a `Policy` that no other pool uses.
     - `options`: the options of a policy that is given by name.
     - `plan`: the default `CallPlan`, which sets retries, deadlines and hedging.
@@ -62,7 +62,7 @@ class Pool:
     - `name`: identifies the pool in errors and logs.
     - `seed` and `clock`: the random seed and the monotonic clock, for reproducible tests.
 
-    Close a pool that has a function or iterator as `endpoints`, health checks or probes, or use it in `with` or `async with`.
+    Close a pool that has anything but a list as `endpoints`, health checks or probes, or use it in `with` or `async with`.
     Create a new pool after a fork. Raises `ConfigError` if an argument is invalid.
     """
 

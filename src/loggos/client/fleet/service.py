@@ -1,0 +1,185 @@
+"""Follows the replicas of the fleet's services, for `Pool(cluster.service(name))` and for `loggos proxy`.
+
+A watcher polls one agent from a thread of its own, and moves to another when that one fails or is cut off. It never takes up a
+listing that is older than its last one, and keeps that one for as long as no agent responds. It reports a listing as taken up
+only after its follower has switched to it, and then names the unpublished replicas that still have requests (safety rule F8).
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, ServiceListing, Traffic, usable_addresses
+
+if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
+
+HOLDING_WAIT_MS: Final = 200  # a poll while a drain waits for this watcher, which can report only between polls
+TRAFFIC_WAIT_MS: Final = 1_000  # a poll while the counters change
+REPLY_S: Final = 3.0  # after the end of a poll, until the agent counts as unreachable
+RETRY_S: Final = 1.0  # between attempts while no agent is usable; an agent that has started waits three times as long
+
+
+class Follower(Protocol):
+    """What a watcher keeps up to date. The methods are called in the watcher's thread."""
+
+    def take_up(self, services: Sequence[ServiceListing]) -> None:
+        """Switch to a listing. After the return, no request may start on a replica that is unpublished in it."""
+
+    def busy(self) -> Collection[str]:
+        """Return the addresses that have requests in flight."""
+        ...
+
+    def traffic(self) -> dict[str, Traffic]:
+        """Return the cumulative counts by service, or none if requests are not counted."""
+        ...
+
+    def failed(self, error: LoggosError) -> None:
+        """Note that the listing cannot be updated. This is called once for each outage."""
+
+
+class Watcher:
+    """Keeps a follower up to date with one service, or with all if `service` is "". It owns `client`."""
+
+    def __init__(self, client: FleetClient, follower: Follower, service: str = "") -> None:
+        self._client = client
+        self._follower = follower
+        self._service = service
+        self._id = secrets.token_hex(16)
+        self._sequence = 0
+        self._listing = Listing(0, ())
+        self._traffic: dict[str, Traffic] = {}
+        self._failures = 0  # consecutive ones
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._run, name=f"loggos watcher {service}".strip(), daemon=True)
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread after its present poll, and after the follower's last request. This does not wait."""
+        self._stop.set()
+
+    def _run(self) -> None:
+        with self._client:
+            while not self._stop.is_set() or (self._failures == 0 and self._follower.busy()):
+                if not self.poll():
+                    self._stop.wait(RETRY_S)
+            if self._failures == 0:
+                with suppress(LoggosError):  # the agent forgets the watcher anyway, a few seconds later
+                    self._call(is_leaving=True)
+
+    def poll(self) -> bool:
+        """Report to an agent, and take up its reply. Return whether the next poll may follow at once."""
+        busy = self._follower.busy()
+        replicas = [replica for service in self._listing.services for replica in service.replicas]
+        holding = [replica.task for replica in replicas if not replica.is_published and replica.address in busy]
+        traffic = self._follower.traffic()
+        wait_ms = HOLDING_WAIT_MS if holding else TRAFFIC_WAIT_MS if traffic != self._traffic else WAIT_MS_MAX
+        self._traffic = traffic
+        try:
+            listing = self._call(index=self._listing.index, holding=holding, traffic=traffic, wait_ms=wait_ms)
+        except LoggosError as error:
+            self._failures += 1
+            if self._failures == 2:  # a single failure is an agent that restarts
+                self._follower.failed(error)
+            return self._failures == 1
+        self._failures = 0
+        # Indexes start again in a cluster that was created or restored at the same address.
+        is_current = listing.index >= self._listing.index or listing.cluster != self._listing.cluster
+        if is_current:
+            self._follower.take_up(listing.services)
+            self._listing = listing
+        if is_current and listing.is_live:
+            return True
+        self._client.close()
+        self._client.agents = [*self._client.agents[1:], *self._client.agents[:1]]
+        return False
+
+    def _call(self, wait_ms: int = 0, **arguments: object) -> Listing:
+        self._sequence += 1
+        reply = self._client.call(
+            WATCH_ROUTE,
+            timeout_s=wait_ms / 1000 + REPLY_S,
+            watcher=self._id,
+            sequence=self._sequence,
+            service=self._service,
+            wait_ms=wait_ms,
+            **arguments,
+        )
+        return msgspec.convert(reply, Listing)
+
+
+class Service:
+    """A service of the fleet, as the source of a pool's endpoints. `Cluster.service` returns one.
+
+        with Pool(cluster.service("api")) as pool, pool.lease() as replica:
+            httpx.get(f"http://{replica.name}/orders")
+
+    The pool gets the replicas that are ready. A replica that is being replaced or removed is not stopped while the pool has a
+    request on it, for at most the service's drain time. While the cluster cannot be reached, the pool keeps its last replicas.
+    """
+
+    def __init__(self, name: str, connect: Callable[[], FleetClient]) -> None:
+        """Internal: use `Cluster.service` or `AsyncCluster.service`."""
+        self.name = name
+        self._connect = connect
+
+    def __repr__(self) -> str:
+        return f"Service({self.name!r})"
+
+    def addresses(self) -> list[str]:
+        """Return the "host:port" of each ready replica. This blocks, and raises `ConnectError` if no agent can be reached."""
+        with self._connect() as client:
+            reply = client.call(WATCH_ROUTE, watcher=secrets.token_hex(16), service=self.name, is_leaving=True)
+        return [address for service in msgspec.convert(reply, Listing).services for address in usable_addresses(service.replicas)]
+
+    def subscribe(
+        self, replace: Callable[[list[str]], None], busy: Callable[[], Collection[str]], failed: Callable[[Exception], None]
+    ) -> Callable[[], None]:
+        """Call `replace` from a thread with each list of addresses, and return the function that ends this. `Pool` calls it."""
+        watcher = Watcher(self._connect(), _PoolFollower(self.name, replace, busy, failed), self.name)
+        watcher.start()
+        return watcher.stop
+
+
+class _PoolFollower:
+    """Passes the changes of one service on to a pool."""
+
+    def __init__(
+        self,
+        name: str,
+        replace: Callable[[list[str]], None],
+        busy: Callable[[], Collection[str]],
+        failed: Callable[[Exception], None],
+    ) -> None:
+        self._name = name
+        self._replace = replace
+        self._busy = busy
+        self._failed = failed
+        self._last: Sequence[ServiceListing] | None = None
+
+    def take_up(self, services: Sequence[ServiceListing]) -> None:
+        if services == self._last:
+            return
+        self._last = services
+        self._replace([address for service in services for address in usable_addresses(service.replicas)])
+        if not services:
+            self._failed(LookupError(f"the fleet has no service {self._name!r}: `loggos fleet ls` lists its services"))
+
+    def busy(self) -> Collection[str]:
+        return self._busy()
+
+    def traffic(self) -> dict[str, Traffic]:
+        return {}
+
+    def failed(self, error: LoggosError) -> None:
+        self._failed(error)

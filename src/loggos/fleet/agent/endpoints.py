@@ -1,0 +1,199 @@
+"""Publishes the replicas of services to proxies and pools, and releases a draining task once they have let go of it (F8).
+
+A watcher has let go of a task when it has taken up a listing from after the task began to drain, and reports no request on it.
+Each agent speaks for its own watchers only. The controller stops the task when all live agents have released it.
+
+Watchers are kept in memory. So an agent that has just started releases nothing until its watchers have had time to come back.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+from typing import TYPE_CHECKING, Annotated, Final
+
+from msgspec import Meta
+
+from loggos.base.addresses import join_address
+from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes
+from loggos.fleet.commands import Release
+from loggos.fleet.table_rows import Task, TaskState, Workload
+from loggos.fleet.workloads import Kind
+from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+RETURN_S: Final = 3.0  # after the agent's start; a watcher that has no agent tries every second
+VANISH_S: Final = 5.0  # from a reply until a watcher that has not called again is forgotten
+RECHECK_S: Final = 1.0  # while a task is unreleased, for watchers that vanish and proposals that fail
+IDLE_S: Final = 60.0
+WATCHERS_MAX: Final = 1_000  # each holds a connection, and costs a listing for each change
+HOLDING_MAX: Final = 10_000  # tasks in one report, which is more than a fleet has
+BUCKET_MAX: Final = 400  # of latencies; it stands for decades
+_LISTED: Final = (TaskState.RUNNING, TaskState.DRAINING, TaskState.STOPPING)
+
+
+class Watch(Arguments, frozen=True):
+    """One call of a watcher. `sequence` counts its calls to all agents, and `service` is "" for all services."""
+
+    watcher: Annotated[str, Meta(min_length=1, max_length=64)]
+    sequence: int = 0
+    service: Annotated[str, Meta(max_length=256)] = ""
+    index: int = 0
+    holding: Annotated[tuple[int, ...], Meta(max_length=HOLDING_MAX)] = ()
+    traffic: dict[str, Traffic] = {}
+    wait_ms: Annotated[int, Meta(ge=0)] = 0
+    is_leaving: bool = False
+
+
+@dataclass(slots=True)
+class _Watcher:
+    """A watcher's last call, and what it was last sent: the listing, and the tasks that were draining then."""
+
+    call: Watch
+    vanishes_s: float = inf
+    sent: Listing | None = None
+    sent_draining: list[int] = field(default_factory=list)
+
+    def holds(self, task: Task) -> bool:
+        """Return whether the watcher has a request on a draining task, or may still send one."""
+        is_concerned = self.call.service in ("", task.workload)
+        return is_concerned and (self.call.index < task.term or task.id in self.call.holding)
+
+
+class Endpoints:
+    """The agent's component that serves `service.watch`, ends drains, and adds up the traffic that its proxies report."""
+
+    def __init__(self, context: AgentContext, cluster_id: str = "") -> None:
+        self._context = context
+        self._cluster_id = cluster_id
+        self._watchers: dict[str, _Watcher] = {}
+        self._traffic: dict[str, Traffic] = {}
+        self._releasing: dict[int, None] = {}  # the tasks whose Release is in flight
+        self._releases_from_s = self._now_s() + RETURN_S
+        self.routes: Routes = {WATCH_ROUTE: Route(FleetRight.USER, Watch, self._watch)}
+        context.env.spawner.spawn(self._keep_releasing(), "endpoints")
+
+    def traffic(self) -> dict[str, Traffic]:
+        """Return what this agent's proxies have counted since the agent started, for the services that one of them routes."""
+        self._forget_vanished()
+        reported = {name: None for watcher in self._watchers.values() for name in watcher.call.traffic}
+        return {name: self._traffic[name] for name in reported if name in self._traffic}
+
+    def _now_s(self) -> float:
+        return self._context.env.clock.monotonic()
+
+    # --- watchers ---------------------------------------------------------------------------------------------------------------
+
+    async def _watch(self, caller: Call, call: Watch) -> Listing:
+        """Record a watcher's report, and return the listing once it has news for the watcher, or after `wait_ms`."""
+        watcher = self._record(call)
+        deadline_s = self._now_s() + min(call.wait_ms, WAIT_MS_MAX) / 1000
+        try:
+            while True:
+                draining = [task.id for task in self._release_drained() if call.service in ("", task.workload)]
+                listing = self._listing(call.service, is_live=caller.is_current and self._context.epoch != 0)
+                left_s = deadline_s - self._now_s()
+                if left_s <= 0 or _has_news(watcher, listing, draining):
+                    watcher.sent = listing
+                    watcher.sent_draining = draining
+                    return listing
+                await self._context.changed(left_s)
+        finally:
+            if watcher.call is call:
+                watcher.vanishes_s = self._now_s() + VANISH_S
+
+    def _record(self, call: Watch) -> _Watcher:
+        self._forget_vanished()
+        watcher = self._watchers.get(call.watcher)
+        if watcher is None:
+            if len(self._watchers) >= WATCHERS_MAX:
+                raise FleetApiError(f"this agent has {WATCHERS_MAX} watchers: share one pool for each service in a process", 503)
+            watcher = self._watchers[call.watcher] = _Watcher(call)
+        elif call.sequence <= watcher.call.sequence:
+            return _Watcher(call)  # a call that its watcher has given up arrived late
+        # After a gap in the sequence, another agent may have counted the difference.
+        self._count(call.traffic, watcher.call.traffic if call.sequence == watcher.call.sequence + 1 else call.traffic)
+        watcher.call = call
+        watcher.vanishes_s = inf
+        if call.is_leaving:
+            del self._watchers[call.watcher]
+        return watcher
+
+    def _count(self, reported: dict[str, Traffic], earlier: dict[str, Traffic]) -> None:
+        workloads = self._context.machine.workloads
+        totals = {name: total for name, total in self._traffic.items() if name in workloads}
+        for name, traffic in reported.items():
+            if name in workloads and all(0 <= bucket <= BUCKET_MAX for bucket in traffic.latency):
+                totals[name] = totals.get(name, Traffic()).plus(traffic.since(earlier.get(name, Traffic())))
+        self._traffic = totals
+
+    def _forget_vanished(self) -> None:
+        now_s = self._now_s()
+        self._watchers = {name: watcher for name, watcher in self._watchers.items() if watcher.vanishes_s > now_s}
+
+    # --- listings ---------------------------------------------------------------------------------------------------------------
+
+    def _listing(self, name: str, *, is_live: bool) -> Listing:
+        machine = self._context.machine
+        workloads = [machine.workloads.get(name)] if name else list(machine.workloads)
+        services = [
+            self._service(workload)
+            for workload in workloads
+            if workload is not None and machine.spec_of(workload).kind is Kind.SERVICE
+        ]
+        return Listing(self._context.log.index, tuple(services), is_live, self._cluster_id)
+
+    def _service(self, workload: Workload) -> ServiceListing:
+        machine = self._context.machine
+        spec = machine.spec_of(workload)
+        routes = dict.fromkeys(() if workload.is_stopped else spec.routes)
+        replicas = []
+        for task in machine.open_tasks_of(workload.name):
+            node = machine.nodes.get(task.node)
+            if task.state not in _LISTED or not task.port or node is None:
+                continue
+            address = join_address(node.offer.host, task.port)
+            replicas.append(Replica(address, task.id, task.is_published, is_silent=not node.is_live))
+            if task.is_published:  # an earlier revision keeps its routes for as long as it serves
+                routes.update(dict.fromkeys(machine.spec_of(task).routes))
+        return ServiceListing(workload.name, tuple(replicas), tuple(routes), spec.policy)
+
+    # --- drains -----------------------------------------------------------------------------------------------------------------
+
+    async def _keep_releasing(self) -> None:
+        while True:
+            await self._context.changed(RECHECK_S if self._release_drained() else IDLE_S)
+
+    def _release_drained(self) -> list[Task]:
+        """Propose to release the draining tasks that no watcher holds. Return all that this node has yet to release."""
+        context = self._context
+        node = context.config.id
+        unreleased = [task for task in context.machine.tasks_in(TaskState.DRAINING) if node not in task.released_by]
+        if unreleased and context.epoch and self._now_s() >= self._releases_from_s:
+            self._forget_vanished()
+            for task in unreleased:
+                if task.id not in self._releasing and not any(watcher.holds(task) for watcher in self._watchers.values()):
+                    self._releasing[task.id] = None
+                    context.env.spawner.spawn(self._release(Release(node, context.epoch, task.id)), "release")
+        return unreleased
+
+    async def _release(self, command: Release) -> None:
+        try:
+            await self._context.propose(command)
+        finally:
+            del self._releasing[command.task]
+
+
+def _has_news(watcher: _Watcher, listing: Listing, draining: list[int]) -> bool:
+    """Return whether a watcher should get `listing` at once.
+
+    A task that was unready before it began to drain changes no listing, but its release still needs a later index.
+    """
+    if listing.index < watcher.call.index:
+        return False  # the watcher comes from an agent that was further ahead
+    if watcher.sent is None or watcher.sent.index != watcher.call.index:
+        return True
+    has_changed = listing.services != watcher.sent.services or listing.is_live != watcher.sent.is_live
+    return has_changed or any(task not in watcher.sent_draining for task in draining)

@@ -1,0 +1,95 @@
+"""The messages of `service.watch`, the long poll with which proxies and pools follow the replicas of the fleet's services.
+
+A *watcher* calls one agent in a loop. Each call reports the index of the listing that the watcher has taken up, and the
+unpublished replicas on which it still has requests. The agent needs both to end a drain (safety rule F8).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+from typing import Final
+
+import msgspec
+
+WATCH_ROUTE: Final = "service.watch"
+WAIT_MS_MAX: Final = 5_000  # the longest poll
+BUCKETS_PER_DOUBLING: Final = 8  # latency buckets are 9 % wide, which is fine enough for a p99
+
+
+class Replica(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A task that has a port and has not ended. Only a published one may get further requests.
+
+    A silent replica's agent is not live. Its node may be lost, or merely restarting (F1), so it is used as a last resort.
+    """
+
+    address: str
+    task: int = 0
+    is_published: bool = True
+    is_silent: bool = False
+
+
+class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A service with its replicas, the host names that are routed to it, and its balancing policy ("" for the default)."""
+
+    name: str
+    replicas: tuple[Replica, ...] = ()
+    routes: tuple[str, ...] = ()
+    policy: str = ""
+
+
+class Listing(msgspec.Struct, frozen=True):
+    """The services as of the log index `index`. An agent that is not live may be cut off, and know nothing of later changes."""
+
+    index: int
+    services: tuple[ServiceListing, ...]
+    is_live: bool = True
+    cluster: str = ""  # its id; indexes of different clusters cannot be compared
+
+
+def usable_addresses(replicas: Sequence[Replica]) -> list[str]:
+    """Return the addresses of the published replicas, without the silent ones unless there is no other."""
+    published = [replica for replica in replicas if replica.is_published]
+    live = [replica for replica in published if not replica.is_silent]
+    return list(dict.fromkeys(replica.address for replica in live or published))
+
+
+class Traffic(msgspec.Struct, frozen=True):
+    """Cumulative counts of one service's requests.
+
+    - `requests`: those that have finished.
+    - `errors`: those of them that got a 5xx status, or whose response was broken off by the replica.
+    - `busy_us`: the integral of the requests in flight over time. Its rate of change is the mean number in flight.
+    - `latency`: requests by bucket. The bucket b holds latencies up to 2 ** (b / BUCKETS_PER_DOUBLING) microseconds.
+    """
+
+    requests: int = 0
+    errors: int = 0
+    busy_us: int = 0
+    latency: dict[int, int] = {}
+
+    def plus(self, other: Traffic) -> Traffic:
+        """Return the sum of both counts."""
+        latency = dict(self.latency)
+        for bucket, count in other.latency.items():
+            latency[bucket] = latency.get(bucket, 0) + count
+        return Traffic(self.requests + other.requests, self.errors + other.errors, self.busy_us + other.busy_us, latency)
+
+    def since(self, earlier: Traffic) -> Traffic:
+        """Return what was counted after `earlier`. No count is negative."""
+        added = {bucket: count - earlier.latency.get(bucket, 0) for bucket, count in self.latency.items()}
+        return Traffic(
+            max(self.requests - earlier.requests, 0),
+            max(self.errors - earlier.errors, 0),
+            max(self.busy_us - earlier.busy_us, 0),
+            {bucket: count for bucket, count in added.items() if count > 0},
+        )
+
+    def quantile_s(self, share: float) -> float | None:
+        """Return the upper bound of the bucket that holds the quantile `share` (0.99 for the p99), or None without requests."""
+        rank = max(ceil(share * sum(self.latency.values())), 1)
+        for bucket in sorted(self.latency):
+            rank -= self.latency[bucket]
+            if rank <= 0:
+                return float(2 ** (bucket / BUCKETS_PER_DOUBLING)) / 1e6
+        return None
