@@ -1,0 +1,16 @@
+"""An HTTP/1.1 reverse proxy that routes by host name and balances with any policy. `loggos proxy` runs it.
+
+    server.py       `Proxy`: the listener, the connection limit, the one timer, and the graceful stop
+    downstream.py   a client's connection, which takes one request at a time
+    exchange.py     one request and its response: the choice of a replica, retries and WebSocket tunnels
+    upstream.py     a replica and its connections, and its ejection when it cannot be reached
+    routing.py      which service gets a host name, and each service's balancer and counters
+    heads.py        parses and rebuilds the heads of requests and responses, without I/O
+    bodies.py       finds the end of a body, without I/O
+    settings.py     timeouts and limits
+
+No byte of a head or of chunk framing is forwarded as it was received. So a replica cannot disagree with the proxy about where a
+request ends (RFC 9112, section 11.2). The hot path uses only protocol callbacks: no task, future or timer for each request.
+
+This package must not depend on the cluster, or on the packages of the `balance` extra.
+"""

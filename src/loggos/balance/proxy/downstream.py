@@ -1,0 +1,228 @@
+"""A client's connection. It has at most one exchange, and pipelined requests wait in its input.
+
+Memory is bounded by backpressure in both directions. The proxy stops reading from the client while too much input waits, and
+stops reading from the replica, and starting requests, while the client does not read.
+
+Every state has a deadline, which the server's one timer checks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import TYPE_CHECKING, cast
+
+from httptools import HttpRequestParser
+
+from loggos.balance.proxy.bodies import BadMessageError
+from loggos.balance.proxy.exchange import Exchange
+from loggos.balance.proxy.heads import Request, check_start, error_response, find_head_end
+from loggos.balance.proxy.settings import BUFFER_BYTES_MAX
+
+if TYPE_CHECKING:
+    from loggos.balance.proxy.server import Proxy
+
+
+class ClientConnection(asyncio.Protocol):
+    """The protocol of one accepted connection. `peer` is the client's IP address, which is also the key of hashing policies."""
+
+    __slots__ = (
+        "_has_sent_eof", "_input", "_is_closing", "_is_paused", "_is_waiting", "_proxy", "_scheme", "_unsent_bytes", "deadline_s",
+        "exchange", "is_blocked", "is_stopping", "peer", "settings", "transport",
+    )  # fmt: skip
+
+    def __init__(self, proxy: Proxy, scheme: bytes) -> None:
+        self.settings = proxy.settings
+        self.exchange: Exchange | None = None
+        self.deadline_s = monotonic() + self.settings.head_s
+        self.is_blocked = False  # the client reads more slowly than the proxy writes
+        self.is_stopping = False  # the next response is the last one
+        self._proxy = proxy
+        self._scheme = scheme
+        self._input = b""
+        self._is_waiting = True  # for the rest of a head, which further bytes give no more time
+        self._is_paused = False
+        self._is_closing = False
+        self._unsent_bytes = 0  # at the last deadline while closing
+        self._has_sent_eof = False
+
+    # --- the transport's callbacks ----------------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        address = transport.get_extra_info("peername")
+        self.peer: bytes = address[0].encode() if address else b""
+        if not address or not self._proxy.admit(self):
+            self.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if not self._is_closing:
+            self._input += data
+            self.advance()
+
+    def eof_received(self) -> bool:
+        """Keep the connection open, because a client may finish sending before it reads its responses."""
+        self._has_sent_eof = True
+        if self._is_closing:
+            return False
+        self.advance()
+        return True
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._stop_input()
+        self._proxy.remove(self)
+
+    def pause_writing(self) -> None:
+        self.is_blocked = True
+        if self.exchange is not None and self.exchange.upstream is not None:
+            self.exchange.upstream.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self.is_blocked = False
+        if self.exchange is not None and self.exchange.upstream is not None:
+            self.exchange.upstream.transport.resume_reading()
+        self.advance()
+
+    # --- requests ---------------------------------------------------------------------------------------------------------------
+
+    def advance(self) -> None:
+        """Process as much of the input as the exchange and the client's reading allow."""
+        if self._is_closing:
+            return
+        try:
+            if self.exchange is not None:
+                if self._input and self.exchange.takes_body:
+                    self._input = self.exchange.body_received(self._input)
+                self.extend_deadline()
+            elif self._input and not self.is_blocked:
+                self._begin_request()
+        except BadMessageError as error:
+            if self.exchange is not None:
+                self.exchange.fail(error.status, str(error))
+            else:
+                self.reject(error.status, str(error))
+        if self._has_sent_eof and not self._is_closing:
+            self._handle_eof()
+        if self._is_paused != (len(self._input) > BUFFER_BYTES_MAX):
+            self._is_paused = not self._is_paused
+            if self._is_paused:
+                self.transport.pause_reading()
+            else:
+                self.transport.resume_reading()
+
+    def _begin_request(self) -> None:
+        data = self._input.lstrip(b"\r\n")  # RFC 9112, section 2.2
+        now_s = monotonic()
+        end = find_head_end(data)
+        if not end:
+            check_start(data, HttpRequestParser)
+            self._input = data
+            if data and not self._is_waiting:
+                self._is_waiting = True
+                self.deadline_s = now_s + self.settings.head_s
+            return
+        request = Request(data[:end])
+        service = self._proxy.router.find(request.host)
+        if service is None:
+            self.reject(404, "no service has a route for this host", has_body=request.method != b"HEAD")
+            return
+        self._is_waiting = False
+        self.deadline_s = now_s + self.settings.silence_s
+        self._input = data[end:]
+        head = request.rebuilt(self.peer, self._scheme, self.settings.trusts_forwarded)
+        self.exchange = exchange = Exchange(self, request, head, service, now_s)
+        if self._input and exchange.body is not None:  # so that a small request is sent in one piece
+            self._input = exchange.body_received(self._input)
+        exchange.send(now_s)
+
+    def _handle_eof(self) -> None:
+        exchange = self.exchange
+        if exchange is None:
+            if not (self._input and self.is_blocked):
+                self._close(lingers=False)
+        elif exchange.body is not None and not self._input:
+            if exchange.is_tunnel and exchange.upstream is not None:
+                exchange.upstream.transport.write_eof()
+            else:
+                exchange.fail(400, "the request ended before its body did")
+
+    def extend_deadline(self) -> None:
+        """Note that the exchange has made progress."""
+        is_tunnel = self.exchange is not None and self.exchange.is_tunnel
+        self.deadline_s = monotonic() + (self.settings.tunnel_silence_s if is_tunnel else self.settings.silence_s)
+
+    def exchange_finished(self, exchange: Exchange, now_s: float) -> None:
+        """Continue after a complete response: with the next request, or by closing."""
+        if not exchange.request.keeps_alive:
+            has_input_left = bool(self._input) or (exchange.body is not None and not exchange.is_tunnel)
+            self._close(lingers=has_input_left or self.transport.can_write_eof())
+            return
+        self.deadline_s = now_s + (self.settings.upstream_idle_s if self.is_stopping else self.settings.idle_s)
+        if self._input or self._has_sent_eof:
+            self.advance()
+
+    # --- the end ----------------------------------------------------------------------------------------------------------------
+
+    def reject(self, status: int, reason: str, *, has_body: bool = True) -> None:
+        """Send an error of the proxy's own, and close."""
+        self.transport.write(error_response(status, reason, has_body=has_body))
+        self._close(lingers=True)
+
+    def expire(self) -> None:
+        """Handle the passing of `deadline_s`."""
+        exchange = self.exchange
+        if self._is_closing:
+            self._end_closing()
+        elif self.is_blocked:
+            self.abort()
+        elif exchange is not None and exchange.takes_body and exchange.upstream is not None:
+            exchange.fail(408, f"the request's body stalled for {self.settings.silence_s:g} s")
+        elif exchange is not None:
+            exchange.fail(504, f"the replica did not respond for {self.settings.silence_s:g} s")
+        elif self._input:
+            self.reject(408, f"the request's head did not arrive within {self.settings.head_s:g} s")
+        else:
+            self._close(lingers=False)
+
+    def stop(self) -> None:
+        """Close after the next response. An idle client gets a moment, because its next request may be on its way."""
+        self.is_stopping = True
+        if self.exchange is None and not (self._input or self._is_closing or self.transport.get_write_buffer_size()):
+            self.deadline_s = min(self.deadline_s, monotonic() + self.settings.upstream_idle_s)
+
+    def abort(self) -> None:
+        """Close at once, and drop what has not been sent."""
+        self._stop_input()
+        self.transport.abort()
+
+    def _close(self, *, lingers: bool) -> None:
+        """Close once the output is sent.
+
+        Closing a socket with unread input resets the connection, which may destroy the response before the client has read it. So
+        with `lingers` the proxy only ends its output, and discards input until the client closes too.
+        """
+        self._stop_input()
+        self.deadline_s = monotonic() + self.settings.linger_s
+        if self._has_sent_eof or not lingers:
+            self.transport.close()
+        elif not self.transport.is_closing():
+            if self.transport.can_write_eof():  # TLS cannot
+                self.transport.write_eof()
+            self._is_paused = False
+            self.transport.resume_reading()
+
+    def _end_closing(self) -> None:
+        """Finish a close whose deadline has passed, unless the client is still reading the last response."""
+        unsent_bytes = self.transport.get_write_buffer_size()
+        if unsent_bytes == 0:
+            self.transport.close()
+        elif unsent_bytes == self._unsent_bytes:
+            self.transport.abort()
+        self._unsent_bytes = unsent_bytes
+        self.deadline_s = monotonic() + self.settings.silence_s
+
+    def _stop_input(self) -> None:
+        self._is_closing = True
+        self._input = b""
+        if self.exchange is not None:
+            self.exchange.abandon()

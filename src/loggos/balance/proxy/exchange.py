@@ -1,0 +1,300 @@
+"""One request and its response, from the choice of a replica to the last byte.
+
+A request is tried on another replica as long as the client has seen nothing of a final response, and:
+
+- no replica has received any of it, whatever its method; or
+- it is idempotent (RFC 9110, section 9.2.2), and small enough to have been kept.
+
+A response that breaks off later aborts the client's connection, so that the client cannot take it for a complete one. After a 101
+the exchange is a tunnel: both bodies then last until a connection closes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from httptools import HttpResponseParser
+
+from loggos.balance.middleware.header import parse_report
+from loggos.balance.proxy.bodies import BadMessageError, Body, as_chunks
+from loggos.balance.proxy.heads import (
+    CHUNKED,
+    CLOSE,
+    KEEP_ALIVE,
+    LOAD_FIELD,
+    UPGRADE,
+    Request,
+    Response,
+    check_start,
+    find_head_end,
+)
+from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVERIES_MAX
+
+if TYPE_CHECKING:
+    from loggos.balance.proxy.downstream import ClientConnection
+    from loggos.balance.proxy.routing import Service
+    from loggos.balance.proxy.upstream import Upstream, UpstreamConnection
+
+
+class Exchange:
+    """A request in flight. It ends exactly once, by `_finish`, `fail` or `abandon`.
+
+    `body` is the part of the request that the client has yet to send, or None. `response` is set once its head was forwarded.
+    """
+
+    __slots__ = (
+        "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_is_chunking", "_kept", "_replica", "_service",
+        "_tried", "_tunnel_s", "body", "client", "request", "response", "upstream",
+    )  # fmt: skip
+
+    def __init__(self, client: ClientConnection, request: Request, head: bytes, service: Service, now_s: float) -> None:
+        self.client = client
+        self.request = request
+        self.body = request.body
+        self.response: Response | None = None
+        self.upstream: UpstreamConnection | None = None
+        self._service = service
+        self._kept: bytes | None = head  # all of the request so far, or None once it has been too large to keep
+        self._replica: Upstream | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
+        self._deliveries = 0
+        self._head_start = b""  # of a response
+        self._is_chunking = False
+        self._tunnel_s = 0.0  # when it became a tunnel
+        self._began_s = now_s
+        self._attempt_s = now_s
+        service.meter.began(now_s)
+
+    # --- the request ------------------------------------------------------------------------------------------------------------
+
+    @property
+    def takes_body(self) -> bool:
+        """Whether more of the request is expected, and there is space for it."""
+        if self.body is None:
+            return False
+        if self.upstream is not None:
+            return not self.upstream.is_blocked
+        return self._kept is not None and len(self._kept) < BUFFER_BYTES_MAX
+
+    def body_received(self, data: bytes) -> bytes:
+        """Forward the part of `data` that belongs to the request's body, and return the rest. Raises BadMessageError."""
+        body = self.body
+        assert body is not None
+        content, rest = body.take(data)
+        if body.is_done:
+            self.body = None
+        if self.request.is_chunked:
+            content = as_chunks(content, body.is_done)
+        if self._kept is not None:
+            fits = self.upstream is None or len(self._kept) + len(content) <= BUFFER_BYTES_MAX
+            self._kept = self._kept + content if fits else None
+        if self.upstream is not None:
+            self.upstream.transport.write(content)
+        return rest
+
+    def send(self, now_s: float) -> None:
+        """Choose a replica, and send it the request. A retry opens a connection, since idle ones may have failed as well."""
+        service = self._service
+        endpoint = service.balancer.choose(now_s, self.client.peer, self._tried)
+        if endpoint is None:
+            self.fail(503, "the service has no ready replica")
+            return
+        service.balancer.started(endpoint.name, now_s)
+        self._attempt_s = now_s
+        self._replica = replica = service.replicas[endpoint.name]
+        replica.exchanges[self] = None
+        connection = None if self._tried else replica.take_idle(now_s)
+        if connection is None:
+            self._connecting = replica.spawn(self._connect(replica))
+        else:
+            self._send_on(connection)
+
+    async def _connect(self, replica: Upstream) -> None:
+        settings = self.client.settings
+        is_last = all(address in self._tried or address == replica.address for address in self._service.usable)
+        try:
+            connection = await replica.connect(settings.last_connect_s if is_last else settings.connect_s)
+        except OSError:
+            self._connecting = None
+            # A replica that was unpublished meanwhile may have been replaced by one that has not been tried.
+            is_hopeless = is_last and replica.is_published
+            self._retry(503, "no replica of the service accepts connections", may_retry=not is_hopeless)
+            return
+        self._connecting = None
+        if connection.transport.is_closing():
+            self._retry(502, "the replica closed the connection", may_retry=True)
+            return
+        self._send_on(connection)
+        if self.client.is_blocked:
+            connection.transport.pause_reading()
+        self.client.advance()
+
+    def _send_on(self, connection: UpstreamConnection) -> None:
+        assert self._kept is not None
+        self.upstream = connection
+        connection.exchange = self
+        self._deliveries += 1
+        connection.transport.write(self._kept)
+
+    # --- the response -----------------------------------------------------------------------------------------------------------
+
+    def response_received(self, data: bytes) -> None:
+        """Forward bytes from the replica to the client."""
+        head = b""
+        try:
+            if self.response is None:
+                head, data = self._take_heads(self._head_start + data)
+            response = self.response
+            content, rest = response.body.take(data) if response is not None else (b"", b"")
+        except BadMessageError as error:
+            if head:  # it has not been sent yet
+                self.response = None
+            self.fail(502, f"the replica's response is invalid: {error}")
+            return
+        is_done = response is not None and response.body.is_done
+        self.client.transport.write(head + (as_chunks(content, is_done) if self._is_chunking else content))
+        if is_done:
+            self._finish(is_reusable=not rest)
+        elif self._tunnel_s and head:
+            self.client.advance()  # the client may have sent its first frames already
+        else:
+            self.client.extend_deadline()
+
+    def _take_heads(self, data: bytes) -> tuple[bytes, bytes]:
+        """Return the rebuilt heads in `data` up to the final one, and what follows it. An incomplete head is kept."""
+        interim = b""
+        while end := find_head_end(data):
+            response = Response(data[:end], self.request)
+            data = data[end:]
+            if response.status >= 200 or response.status == 101:
+                self._head_start = b""
+                return interim + self._begin_response(response), data
+            if self.request.is_http11:  # RFC 9110, section 15.2
+                interim += response.rebuilt()
+        check_start(data, HttpResponseParser)
+        self._head_start = data
+        return interim, b""
+
+    def _begin_response(self, response: Response) -> bytes:
+        """Decide how the client learns where the response ends, and return the head for it."""
+        self.response = response
+        self._kept = None
+        request = self.request
+        if response.status == 101:
+            self._begin_tunnel()
+            return response.rebuilt(UPGRADE)
+        self._is_chunking = not response.is_sized and request.is_http11
+        # After an early response, the rest of the request's body could not be distinguished from the next request.
+        if self.body is not None or self.client.is_stopping or not (response.is_sized or request.is_http11):
+            request.keeps_alive = False
+        connection = CLOSE if not request.keeps_alive else b"" if request.is_http11 else KEEP_ALIVE
+        return response.rebuilt(CHUNKED + connection if self._is_chunking else connection)
+
+    def _begin_tunnel(self) -> None:
+        """Count the handshake as the request's latency, and the tunnel as load on its replica for as long as it is open."""
+        assert self._replica is not None
+        self._tunnel_s = now_s = monotonic()
+        self._service.balancer.finished(self._replica.address, now_s, now_s - self._attempt_s, True)
+        self._service.balancer.started(self._replica.address, now_s, is_repeat=True)
+        self.body = Body()
+        self.request.keeps_alive = False
+
+    @property
+    def is_tunnel(self) -> bool:
+        """Whether the replica has accepted a WebSocket."""
+        return self._tunnel_s != 0
+
+    def upstream_closed(self, unacknowledged_bytes: int) -> None:
+        """Handle the replica's orderly close, which either ends the response or is a failure."""
+        if self.response is not None and type(self.response.body) is Body:
+            if self._is_chunking:
+                self.client.transport.write(as_chunks(b"", is_last=True))
+            self._finish(is_reusable=False)
+        elif self._kept is not None and unacknowledged_bytes >= len(self._kept):
+            self._deliveries -= 1  # the replica closed an idle connection while the request was on its way
+            self._retry(502, "the replica closed the connection", may_retry=True)
+        else:
+            self.upstream_failed("the replica closed the connection before the end of its response")
+
+    # --- failures ---------------------------------------------------------------------------------------------------------------
+
+    def upstream_failed(self, reason: str) -> None:
+        """Retry after the loss of the connection or the replica if that is safe, and otherwise fail."""
+        self._retry(502, reason, may_retry=self._is_repeatable())
+
+    def replica_silent(self) -> None:
+        """Move the request if that is safe. Otherwise it waits, because the replica may still respond."""
+        if self._is_repeatable():
+            self._retry(502, "the replica's node is silent", may_retry=True)
+
+    def replica_ended(self, *, was_silent: bool) -> None:
+        """Stop waiting for a replica. One whose node is alive has closed its socket, and the rest of its response will come."""
+        if was_silent or self.response is None:
+            self.upstream_failed("the replica has ended")
+
+    def _is_repeatable(self) -> bool:
+        is_harmless = self._deliveries == 0 or (self.request.is_idempotent and self._deliveries < DELIVERIES_MAX)
+        return is_harmless and self._kept is not None
+
+    def _retry(self, status: int, reason: str, *, may_retry: bool) -> None:
+        assert self._replica is not None
+        self._tried += (self._replica.address,)
+        if not may_retry or len(self._tried) >= ATTEMPTS_MAX:
+            self.fail(status, reason)
+            return
+        now_s = monotonic()
+        self._end_attempt(now_s, ok=False)
+        self._head_start = b""
+        self.send(now_s)
+
+    # --- the end ----------------------------------------------------------------------------------------------------------------
+
+    def _finish(self, *, is_reusable: bool) -> None:
+        now_s = monotonic()
+        response, connection = self.response, self.upstream
+        assert response is not None and connection is not None
+        is_clean = is_reusable and response.keeps_alive and self.body is None and not connection.transport.get_write_buffer_size()
+        if is_clean and connection.replica.is_published:
+            self.upstream = None
+            connection.replica.keep_idle(connection, now_s)
+            if self.client.is_blocked:
+                connection.transport.resume_reading()
+        self._end(now_s, ok=None if self._tunnel_s else response.status < 500)
+        self.client.exchange_finished(self, now_s)
+
+    def fail(self, status: int, reason: str) -> None:
+        """End with an error of the proxy's own or, if the response has begun, by aborting the client's connection."""
+        if status >= 500:
+            self._service.log_failure(self._replica, reason)
+        self._end(monotonic(), ok=False if status >= 500 and not self._tunnel_s else None)
+        if self.response is None:
+            self.client.reject(status, reason, has_body=self.request.method != b"HEAD")
+        else:
+            self.client.abort()
+
+    def abandon(self) -> None:
+        """End because the client has gone."""
+        self._end(monotonic(), ok=None)
+
+    def _end(self, now_s: float, ok: bool | None) -> None:
+        self._end_attempt(now_s, ok)
+        self._service.meter.ended(now_s, (self._tunnel_s or now_s) - self._began_s, ok is False)
+        self.client.exchange = None
+
+    def _end_attempt(self, now_s: float, ok: bool | None) -> None:
+        if self._connecting is not None:
+            self._connecting.cancel()
+            self._connecting = None
+        if self.upstream is not None:
+            self.upstream.abort()
+            self.upstream = None
+        replica, self._replica = self._replica, None
+        if replica is not None:
+            del replica.exchanges[self]
+            load = self.response.held.get(LOAD_FIELD) if self.response is not None else None
+            report = parse_report(load.decode("latin-1")) if load else None
+            latency_s = (self._tunnel_s or now_s) - self._attempt_s
+            self._service.balancer.finished(replica.address, now_s, latency_s, ok, report)

@@ -1,0 +1,134 @@
+"""`Proxy`: the listener, the limit on connections, the one timer for all timeouts, and the graceful stop."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from itertools import islice
+from time import monotonic
+from typing import Final
+
+from loggos.balance.proxy.downstream import ClientConnection
+from loggos.balance.proxy.routing import Router
+from loggos.balance.proxy.settings import Settings
+from loggos.balance.proxy.upstream import Spawn
+from loggos.host.tls import TlsConnection
+
+log = logging.getLogger("loggos.proxy")
+
+BACKLOG: Final = 4096  # Linux's default for somaxconn
+EVICTION_SCAN_MAX: Final = 64  # connections that are examined to make space for another, which bounds the cost of a flood
+
+
+class _Encrypted(TlsConnection):
+    """A client's TLS. Its protocol is attached before the handshake, so that the proxy's limit and timeouts cover that."""
+
+    def __init__(self, application: ClientConnection, context: ssl.SSLContext) -> None:
+        super().__init__(application)
+        self._context = context
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.start_tls(self._context, is_server=True)
+        self.attach()
+
+
+class Proxy:
+    """A reverse proxy in the running event loop. `open_proxy` creates one, and `router.update` gives it its services."""
+
+    def __init__(self, settings: Settings, spawn: Spawn) -> None:
+        self.settings = settings
+        self.router = Router(settings, spawn)
+        self.connections: dict[ClientConnection, None] = {}
+        self._loop = asyncio.get_running_loop()
+        self._listeners: list[asyncio.Server] = []
+        self._timer: asyncio.TimerHandle | None = None  # runs only while there are connections
+        self._is_stopping = False
+        self._is_empty = asyncio.Event()
+
+    async def listen(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
+        """Accept connections, with TLS if a context is given, and return the port. Raises OSError."""
+
+        def accept() -> asyncio.Protocol:
+            return ClientConnection(self, b"http") if tls is None else _Encrypted(ClientConnection(self, b"https"), tls)
+
+        listener = await self._loop.create_server(accept, host, port, backlog=BACKLOG)
+        self._listeners.append(listener)
+        return int(listener.sockets[0].getsockname()[1])
+
+    def admit(self, connection: ClientConnection) -> bool:
+        """Add a connection, and return whether there was space. At the limit it displaces an old one that has no request."""
+        if len(self.connections) >= self.settings.connections_max and not self._evict():
+            return False
+        self.connections[connection] = None
+        if self._is_stopping:
+            connection.stop()
+        if self._timer is None:
+            self._timer = self._loop.call_later(self.settings.tick_s, self._tick)
+        return True
+
+    def _evict(self) -> bool:
+        for connection in list(islice(self.connections, EVICTION_SCAN_MAX)):
+            del self.connections[connection]
+            if connection.exchange is None and not connection.transport.get_write_buffer_size():
+                connection.abort()
+                return True
+            self.connections[connection] = None  # at the end, so that the next scan examines others
+        return False
+
+    def remove(self, connection: ClientConnection) -> None:
+        """Forget a connection that has closed."""
+        self.connections.pop(connection, None)
+        if self._is_stopping and not self.connections:
+            self._is_empty.set()
+
+    def _tick(self) -> None:
+        is_needed = self.connections or any(upstream.idle for upstream in self.router.upstreams())
+        self._timer = self._loop.call_later(self.settings.tick_s, self._tick) if is_needed else None
+        now_s = monotonic()
+        for connection in [connection for connection in self.connections if connection.deadline_s <= now_s]:
+            connection.expire()
+        for upstream in self.router.upstreams():
+            upstream.close_idle(now_s)
+
+    async def stop(self) -> None:
+        """Stop listening, and wait up to `stop_s` for the requests in flight and the tunnels."""
+        self._stop_listening()
+        for connection in self.connections:
+            connection.stop()
+        if self.connections:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._is_empty.wait(), self.settings.stop_s)
+        if unfinished := sum(connection.exchange is not None for connection in self.connections):
+            log.warning("closing %d requests and tunnels that did not finish within %g s", unfinished, self.settings.stop_s)
+
+    def close(self) -> None:
+        """Close all connections at once, and end the background tasks."""
+        self._stop_listening()
+        for connection in list(self.connections):
+            connection.abort()
+        self.router.update(())
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _stop_listening(self) -> None:
+        self._is_stopping = True
+        while self._listeners:
+            self._listeners.pop().close()
+
+
+@asynccontextmanager
+async def open_proxy(settings: Settings) -> AsyncIterator[Proxy]:
+    """Yield a proxy that is closed at the end of the block. A background task of it that fails ends the block."""
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            proxy = Proxy(settings, tasks.create_task)
+            try:
+                yield proxy
+            finally:
+                proxy.close()
+    except ExceptionGroup as group:
+        raise group.exceptions[0] from None

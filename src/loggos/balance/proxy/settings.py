@@ -1,0 +1,33 @@
+"""The proxy's timeouts and limits."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+HEAD_BYTES_MAX: Final = 32 << 10  # of a request or response, and of trailers; nginx allows 32 KiB by default, too
+FIELDS_MAX: Final = 200  # in one head; tiny fields would otherwise take thirty times their size in memory
+CHUNK_LINE_BYTES_MAX: Final = 1 << 10  # a chunk's size and extensions
+BUFFER_BYTES_MAX: Final = 64 << 10  # of a client's input that waits, and of a request that is kept for a retry
+DELIVERIES_MAX: Final = 3  # of an idempotent request, so that one that crashes its server cannot take down a whole service
+ATTEMPTS_MAX: Final = 8  # of any request, including those that reached no replica
+DEFAULT_POLICY: Final = "least_request"
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """What can be set for one proxy. A timeout may be noticed up to `tick_s` late."""
+
+    connections_max: int = 10_000  # of clients
+    head_s: float = 10.0  # for a TLS handshake and the head of a request
+    idle_s: float = 75.0  # between a client's requests; longer than the 60 s after which cloud load balancers close theirs
+    silence_s: float = 60.0  # during a request, without a byte in either direction
+    tunnel_silence_s: float = 3600.0
+    linger_s: float = 2.0  # for a client to read an error while the rest of its request is discarded (RFC 9112, section 9.6)
+    connect_s: float = 0.5  # while another replica is left to try
+    last_connect_s: float = 5.0  # for the last one: long enough for a lost SYN to be sent twice more
+    upstream_idle_s: float = 1.0  # shorter than any common server's keep-alive timeout; gunicorn's is 2 s (conbench#1156)
+    probe_s: float = 1.0  # between attempts to connect to an ejected replica
+    stop_s: float = 8.0  # for requests in flight after SIGTERM; the fleet sends SIGKILL after 10 s
+    tick_s: float = 0.25
+    trusts_forwarded: bool = False  # keep the X-Forwarded-* fields of clients, which are then other proxies

@@ -1,0 +1,153 @@
+"""A replica as the proxy sees it: its connections, the requests on it, and whether it can be reached.
+
+A replica is ejected by its first failed connect. The proxy then tries to connect in the background, so that no request pays for
+finding out whether it is back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import sys
+import termios
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, cast
+
+from loggos.balance.proxy.settings import Settings
+from loggos.base.addresses import split_address
+
+if TYPE_CHECKING:
+    from loggos.balance.balancer import Balancer
+    from loggos.balance.proxy.exchange import Exchange
+
+log = logging.getLogger("loggos.proxy")
+Spawn = Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
+
+
+class UpstreamConnection(asyncio.Protocol):
+    """A connection to a replica. It carries one exchange at a time, and otherwise waits in its replica's `idle`."""
+
+    __slots__ = ("exchange", "idle_until_s", "is_blocked", "replica", "transport")
+
+    def __init__(self, replica: Upstream) -> None:
+        self.replica = replica
+        self.exchange: Exchange | None = None
+        self.idle_until_s = 0.0
+        self.is_blocked = False  # the replica reads more slowly than the client sends
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self.exchange is not None:
+            self.exchange.response_received(data)
+        else:  # such as a 408 before a close; it must not be taken for the response to the next request
+            self.abort()
+
+    def eof_received(self) -> None:
+        if self.exchange is not None:
+            self.exchange.upstream_closed(self._unacknowledged_bytes())
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.replica.idle.pop(self, None)
+        if self.exchange is not None:
+            self.exchange.upstream_failed("the replica reset the connection")
+
+    def pause_writing(self) -> None:
+        self.is_blocked = True
+
+    def resume_writing(self) -> None:
+        self.is_blocked = False
+        if self.exchange is not None:
+            self.exchange.client.advance()
+
+    def abort(self) -> None:
+        """Close the connection at once, without a callback to its exchange."""
+        self.exchange = None
+        self.transport.abort()
+
+    def _unacknowledged_bytes(self) -> int:
+        """Return how many of the written bytes the replica's kernel has not acknowledged, or 0 if that is unknown.
+
+        A FIN acknowledges everything that its sender had received. So these bytes arrived after the close, if at all.
+        """
+        try:
+            queued = fcntl.ioctl(self.transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4))
+        except OSError:  # only Linux supports this on a socket
+            return 0
+        return int.from_bytes(queued, sys.byteorder) + self.transport.get_write_buffer_size()
+
+
+class Upstream:
+    """One replica of a service, by its address. It is kept until it is neither listed nor has a request."""
+
+    def __init__(self, address: str, balancer: Balancer, settings: Settings, spawn: Spawn) -> None:
+        self.address = address
+        self.exchanges: dict[Exchange, None] = {}
+        self.idle: dict[UpstreamConnection, None] = {}  # the longest idle first
+        self.is_published = True
+        self.is_silent = False
+        self.spawn = spawn
+        self._balancer = balancer
+        self._settings = settings
+        self._probe: asyncio.Task[None] | None = None
+
+    def take_idle(self, now_s: float) -> UpstreamConnection | None:
+        """Return the connection that was used last, unless the replica may be about to close it."""
+        while self.idle:
+            connection, _ = self.idle.popitem()
+            if now_s < connection.idle_until_s and not connection.transport.is_closing():
+                return connection
+            connection.abort()
+        return None
+
+    def keep_idle(self, connection: UpstreamConnection, now_s: float) -> None:
+        """Keep a connection whose exchange has ended for another one."""
+        connection.exchange = None
+        connection.idle_until_s = now_s + self._settings.upstream_idle_s
+        self.idle[connection] = None
+
+    def close_idle(self, now_s: float) -> None:
+        """Close the connections that are too long idle at `now_s`."""
+        for connection in [connection for connection in self.idle if connection.idle_until_s <= now_s]:
+            del self.idle[connection]
+            connection.abort()
+
+    async def connect(self, timeout_s: float) -> UpstreamConnection:
+        """Open a connection. Raises OSError, which includes TimeoutError, and then ejects the replica."""
+        host, port = split_address(self.address)
+        try:
+            async with asyncio.timeout(timeout_s):
+                _, connection = await asyncio.get_running_loop().create_connection(lambda: UpstreamConnection(self), host, port)
+        except OSError as error:
+            if self._probe is None and self.is_published:
+                log.warning("ejected %s: %s", self.address, error.strerror or f"no connection within {timeout_s:g} s")
+                self._probe = self.spawn(self._keep_probing())
+                self._balancer.set_health(self.address, healthy=False)
+            raise
+        if self._probe is not None:
+            log.info("%s accepts connections again", self.address)
+            self._readmit()
+        return connection
+
+    async def _keep_probing(self) -> None:
+        while self._probe is asyncio.current_task():
+            await asyncio.sleep(self._settings.probe_s)
+            try:
+                connection = await self.connect(self._settings.last_connect_s)
+            except OSError:
+                continue
+            connection.abort()
+
+    def _readmit(self) -> None:
+        probe, self._probe = self._probe, None
+        if probe is not None and probe is not asyncio.current_task():
+            probe.cancel()
+        self._balancer.set_health(self.address, healthy=True)
+
+    def unpublish(self) -> None:
+        """Close the idle connections and stop probing. Requests in flight continue."""
+        self.is_published = False
+        self.close_idle(float("inf"))
+        self._readmit()
