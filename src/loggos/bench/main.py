@@ -192,6 +192,19 @@ def _tls(
     _measure(context, lambda: tls.run(options), as_json, record)
 
 
+@bench_app.command("proxy", cls=_Benchmark)
+def _proxy(
+    context: typer.Context, seconds: Seconds = 3.0, repeats: Repeats = 5, as_json: JsonOption = False, record: Record = None
+) -> None:
+    """Measure the CPU per request of `loggos proxy` against HAProxy. It needs haproxy and wrk.
+
+    Example: loggos bench proxy --repeats 3
+    """
+    from loggos.bench import proxy
+
+    _measure(context, lambda: proxy.run(math.ceil(seconds), repeats, _progress), as_json, record)
+
+
 @bench_app.command("jobs", cls=_Benchmark)
 def _jobs(
     context: typer.Context,

@@ -16,13 +16,13 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption
 from loggos.protocols.service_watch import Replica, ServiceListing
 
 DEFAULT_PORT: Final = 8000
-CERTIFICATE_SECRET: Final = "proxy-cert"
-KEY_SECRET: Final = "proxy-key"
+CERTIFICATE_VARIABLE: Final = "LOGGOS_PROXY_CERTIFICATE"  # in a task, these two name the secrets that [proxy] sets
+KEY_VARIABLE: Final = "LOGGOS_PROXY_KEY"
 
 _ROUTE_HELP: Final = "Send requests for HOST (or * for any) to fixed addresses instead of following a cluster. Repeatable."
 _POLICY_HELP: Final = "The balancing policy of the fixed routes. [default: least_request]"
-_CERT_HELP: Final = f"Serve HTTPS with this PEM certificate chain. [default: in a task, the secret {CERTIFICATE_SECRET}]"
-_KEY_HELP: Final = f"The certificate's private key. [default: in a task, the secret {KEY_SECRET}; else in the file of --cert]"
+_CERT_HELP: Final = "Serve HTTPS with this PEM certificate chain."
+_KEY_HELP: Final = "The certificate's private key. [default: in the file of --cert]"
 _TRUST_HELP: Final = "Keep the X-Forwarded-* headers of clients. Use it only behind another proxy that sets them."
 
 
@@ -87,10 +87,11 @@ def _checked_address(address: str) -> str:
 def tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
     """Return the TLS context for these files or else for the task's secrets, or None if there are none. Raises ConfigError."""
     if certificate is None and key is None and (secrets := os.environ.get("LOGGOS_SECRETS")):
-        certificate, key = (path if (path := Path(secrets, name)).exists() else None for name in (CERTIFICATE_SECRET, KEY_SECRET))
+        names = (os.environ.get(CERTIFICATE_VARIABLE), os.environ.get(KEY_VARIABLE))
+        certificate, key = (Path(secrets, name) if name else None for name in names)
     if certificate is None:
         if key is not None:
-            raise ConfigError(f"the key {key} has no certificate: add --cert, or the secret {CERTIFICATE_SECRET}")
+            raise ConfigError(f"the key {key} has no certificate: add --cert")
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2

@@ -6,7 +6,6 @@ import asyncio
 import gc
 import json
 import logging
-import resource
 import ssl
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
@@ -21,6 +20,7 @@ from loggos.balance.proxy.server import Proxy, open_proxy
 from loggos.balance.proxy.settings import Settings
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.signals import stop_signals
 from loggos.protocols.service_watch import ServiceListing, Traffic
 
@@ -87,14 +87,8 @@ class RouterFollower:
 
 
 def connections_allowed(wanted: int) -> int:
-    """Raise this process's limit on open files as far as `wanted` clients need, and return how many it allows."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = wanted * DESCRIPTORS_PER_CLIENT + SPARE_DESCRIPTORS
-    if soft != resource.RLIM_INFINITY and soft < needed:
-        with suppress(ValueError, OSError):  # macOS has a ceiling below the hard limit
-            resource.setrlimit(resource.RLIMIT_NOFILE, (needed if hard == resource.RLIM_INFINITY else min(needed, hard), hard))
-        return max((resource.getrlimit(resource.RLIMIT_NOFILE)[0] - SPARE_DESCRIPTORS) // DESCRIPTORS_PER_CLIENT, 1)
-    return wanted
+    """Raise this process's limit on open files, and return how many of `wanted` clients it allows."""
+    return max(min(wanted, (raise_descriptor_limit() - SPARE_DESCRIPTORS) // DESCRIPTORS_PER_CLIENT), 1)
 
 
 def run_proxy(listener: Listener, settings: Settings, source: list[ServiceListing] | FleetClient) -> None:

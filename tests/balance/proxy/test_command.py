@@ -60,7 +60,8 @@ def refuses(port):
 @with_proxy()
 async def test_it_serves_https_with_its_secrets_and_finishes_requests_after_sigterm(rig, secrets):
     route = f"shop={await rig.replica()}"
-    with running_proxy("--route", route, "--stop-timeout", "60", LOGGOS_SECRETS=str(secrets)) as (process, port):
+    names = {"LOGGOS_PROXY_CERTIFICATE": "proxy-cert", "LOGGOS_PROXY_KEY": "proxy-key"}
+    with running_proxy("--route", route, "--stop-timeout", "60", LOGGOS_SECRETS=str(secrets), **names) as (process, port):
         client = await rig.client(POST, port=port, **trusting(secrets))
         replica = await rig.accept(b"body")
         assert b"X-Forwarded-Proto: https\r\n" in replica.received

@@ -71,12 +71,14 @@ class AgentProcess(NodeChild):
 
     def components(self, agent: Agent) -> list[object]:
         """Build the components that use only the agent's context, and so also run in the simulator."""
+        from loggos.fleet.agent.endpoints import Endpoints
         from loggos.fleet.agent.placer import Placer
         from loggos.fleet.agent.schedules import Schedules
         from loggos.fleet.api.logs import LogApi
         from loggos.fleet.api.workloads import WorkloadApi
 
-        return [Placer(agent), Schedules(agent), WorkloadApi(agent), LogApi(agent)]
+        endpoints = Endpoints(agent, self.arguments.cluster_id)
+        return [Placer(agent), Schedules(agent), endpoints, WorkloadApi(agent), LogApi(agent)]
 
     # --- the host ---------------------------------------------------------------------------------------------------------------
 

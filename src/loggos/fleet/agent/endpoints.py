@@ -18,7 +18,7 @@ from loggos.base.addresses import join_address
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes
 from loggos.fleet.commands import Release
 from loggos.fleet.table_rows import Task, TaskState, Workload
-from loggos.fleet.workloads import Kind
+from loggos.fleet.workloads import PROXY, Kind
 from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
 
 if TYPE_CHECKING:
@@ -65,9 +65,9 @@ class _Watcher:
 class Endpoints:
     """The agent's component that serves `service.watch`, ends drains, and adds up the traffic that its proxies report."""
 
-    def __init__(self, context: AgentContext, cluster_id: str = "") -> None:
+    def __init__(self, context: AgentContext, cluster_id: int = 0) -> None:
         self._context = context
-        self._cluster_id = cluster_id
+        self._cluster_id = f"{cluster_id:x}"
         self._watchers: dict[str, _Watcher] = {}
         self._traffic: dict[str, Traffic] = {}
         self._releasing: dict[int, None] = {}  # the tasks whose Release is in flight
@@ -158,7 +158,9 @@ class Endpoints:
             replicas.append(Replica(address, task.id, task.is_published, is_silent=not node.is_live))
             if task.is_published:  # an earlier revision keeps its routes for as long as it serves
                 routes.update(dict.fromkeys(machine.spec_of(task).routes))
-        return ServiceListing(workload.name, tuple(replicas), tuple(routes), spec.policy)
+        proxy = machine.workloads.get(PROXY)
+        default_policy = machine.spec_of(proxy).policy if proxy is not None else ""
+        return ServiceListing(workload.name, tuple(replicas), tuple(routes), spec.policy or default_policy)
 
     # --- drains -----------------------------------------------------------------------------------------------------------------
 

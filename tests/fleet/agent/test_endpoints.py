@@ -1,0 +1,191 @@
+"""`service.watch` and the end of drains, on the real state machine with a clock that the test moves."""
+
+import asyncio
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from loggos.client.errors import ConnectError
+from loggos.client.fleet.service import Watcher
+from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints, Watch
+from loggos.fleet.api.calls import Call
+from loggos.fleet.commands import Release, Report, Scale
+from loggos.fleet.table_rows import TaskState
+from loggos.protocols.service_watch import WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
+from tests.fleet.machine.world import World, service
+
+
+class Agent:
+    """The context of node 1's agent, with two replicas of "api". Node 2 releases every task at once."""
+
+    def __init__(self, tasks):
+        self.world = World(2)
+        self.world.apply(service(count=2, routes=("shop",)), ticks=5)
+        self.machine = self.world.machine
+        for task in list(self.machine.tasks):
+            self.world.do(Report(task.node, task.epoch, task.id, pid=task.pid, port=8000 + task.id, is_ready=True))
+        self.log = self.world
+        self.epoch = self.world.hosts[1].epoch
+        self.config = SimpleNamespace(id=1)
+        self.now_s = 0.0
+        self.spawned = tasks
+        self.env = SimpleNamespace(clock=SimpleNamespace(monotonic=lambda: self.now_s), spawner=self)
+        self._changed = asyncio.Event()
+        self._sequence = 0
+        self.endpoints = Endpoints(self)
+
+    def spawn(self, coroutine, name=""):
+        self.spawned.append(asyncio.get_running_loop().create_task(coroutine))
+        return self.spawned[-1]
+
+    async def propose(self, command):
+        return self.world.propose(command)
+
+    async def changed(self, timeout_s):
+        await self._changed.wait()
+
+    async def settle(self, passed_s=0.0):
+        self.now_s += passed_s
+        self._changed.set()
+        self._changed.clear()
+        for _ in range(5):
+            await asyncio.sleep(0)
+        self.world.control()
+
+    async def watch(self, watcher="a", **arguments):
+        self._sequence += 1
+        call = Watch(watcher, **{"sequence": self._sequence, **arguments})
+        listing = await self.endpoints.routes[WATCH_ROUTE].handler(Call(None, None), call)
+        await self.settle()
+        return listing
+
+    async def drain_one(self):
+        self.world.do(Scale("api", 1))
+        self.world.control()
+        (task,) = self.machine.tasks_in(TaskState.DRAINING)
+        self.world.do(Release(2, self.world.hosts[2].epoch, task.id))
+        await self.settle()
+        return task.id
+
+    def is_draining(self):
+        return bool(self.machine.tasks_in(TaskState.DRAINING))
+
+
+def with_agent(test):
+    async def run():
+        tasks = []
+        await test(Agent(tasks))
+        assert [task.exception() for task in tasks if task.done() and task.exception()] == []
+
+    return lambda: asyncio.run(run())
+
+
+@with_agent
+async def test_a_replica_is_not_stopped_before_every_watcher_has_let_go(agent):
+    """Pods got SIGTERM while proxies still sent them requests (kubernetes#43576)."""
+    await agent.settle(RETURN_S)
+    before = await agent.watch()
+    await agent.watch("of another service", service="other")
+    assert before.services[0].routes == ("shop",)
+    poll = agent.spawn(agent.watch(index=before.index, wait_ms=5000))
+    await agent.settle()
+    assert not poll.done()
+    task = await agent.drain_one()
+    after = await poll
+    assert [replica.task for replica in after.services[0].replicas if not replica.is_published] == [task]
+    assert agent.is_draining()  # the listing was sent, but has not been taken up
+    await agent.watch(index=after.index, holding=(task,))
+    await agent.watch(index=after.index, sequence=1)  # a call that arrives late
+    assert agent.is_draining()
+    await agent.watch(index=after.index)
+    assert not agent.is_draining()
+
+
+@with_agent
+async def test_an_agent_that_has_just_started_waits_for_its_watchers_to_return(agent):
+    await agent.drain_one()
+    await agent.settle(RETURN_S - 0.1)
+    assert agent.is_draining()
+    await agent.settle(0.2)
+    assert not agent.is_draining()
+
+
+@with_agent
+async def test_a_watcher_that_vanishes_or_leaves_holds_no_drain(agent):
+    await agent.watch("vanishes")
+    await agent.drain_one()
+    await agent.settle(VANISH_S - 0.1)
+    assert agent.is_draining()
+    await agent.watch("leaves")
+    await agent.watch("leaves", is_leaving=True)
+    await agent.settle(0.2)
+    assert not agent.is_draining()
+
+
+@with_agent
+async def test_the_replicas_of_a_silent_node_stay_listed(agent):
+    agent.world.silence(2)
+    replicas = (await agent.watch()).services[0].replicas
+    assert sorted((replica.is_published, replica.is_silent) for replica in replicas) == [(True, False), (True, True)]
+
+
+@with_agent
+async def test_traffic_is_counted_once_across_restarts_and_changes_of_agent(agent):
+    async def report(watcher, sequence, requests):
+        await agent.watch(watcher, sequence=sequence, traffic={"api": Traffic(requests, latency={80: requests}), "x": Traffic()})
+        return agent.endpoints.traffic()
+
+    assert await report("a", 7, 100) == {"api": Traffic()}  # an earlier agent has counted these
+    assert await report("a", 8, 110) == {"api": Traffic(10, latency={80: 10})}
+    assert (await report("a", 12, 150))["api"].requests == 10
+    await report("restarted", 1, 0)
+    assert (await report("restarted", 2, 5))["api"].requests == 15
+    await agent.settle(VANISH_S)
+    assert agent.endpoints.traffic() == {}
+
+
+def test_a_quantile_is_the_upper_bound_of_its_bucket():
+    traffic = Traffic(latency={80: 99, 160: 1})
+    assert (traffic.quantile_s(0.99), traffic.quantile_s(1)) == pytest.approx((2**10 / 1e6, 2**20 / 1e6))
+    assert Traffic().quantile_s(0.99) is None
+
+
+class Scripted:
+    """A watcher's client and its follower."""
+
+    def __init__(self, *replies):
+        self.replies = list(replies)
+        self.agents = ["first", "second"]
+        self.calls = []
+        self.taken = []
+        self.errors = []
+        self.take_up = self.taken.append
+        self.failed = self.errors.append
+
+    def call(self, route, **arguments):
+        self.calls.append((self.agents[0], arguments["index"], arguments["holding"]))
+        reply = self.replies.pop(0)
+        if isinstance(reply, Exception):
+            raise reply
+        return msgspec.to_builtins(reply)
+
+    def close(self):
+        pass
+
+    def busy(self):
+        return {"a:1", "b:1"}
+
+    def traffic(self):
+        return {}
+
+
+def test_a_watcher_keeps_its_listing_without_an_agent_and_never_goes_back():
+    services = (ServiceListing("api", (Replica("a:1", 1, False), Replica("b:1", 2), Replica("c:1", 3, False))),)
+    down = ConnectError("down")
+    script = Scripted(Listing(9, services), down, down, down, Listing(8, ()), Listing(9, services), Listing(1, (), cluster="b"))
+    watcher = Watcher(script, script)
+    assert [watcher.poll() for _ in range(7)] == [True, True, False, False, False, True, True]
+    assert script.taken == [services, services, ()]
+    assert script.errors == [down]
+    assert script.calls == [("first", 0, []), *[("first", 9, [1])] * 4, *[("second", 9, [1])] * 2]

@@ -1,0 +1,207 @@
+"""Requests through `loggos proxy` and `Pool(cluster.service(...))` to real replicas, while these are replaced or lost."""
+
+import asyncio
+import http.client
+import itertools
+import threading
+import time
+from collections import Counter
+from contextlib import closing, contextmanager
+from typing import NamedTuple
+
+import psutil
+import pytest
+from msgspec.structs import replace
+
+import loggos
+from loggos.balance import Pool
+from loggos.fleet.fleet_file.workload import default_proxy
+from tests.fleet.running import DEADLINE_S, running_fleet, service, wait_for
+
+# It dies at once on SIGTERM, so any request that is still on it then fails.
+SERVER = """
+import os, time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def do_GET(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        time.sleep(0.03)
+        body = f"{os.environ['VERSION']} {os.environ['LOGGOS_NODE']}".encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(body), body))
+
+    do_POST = do_GET
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 128
+    server_bind = TCPServer.server_bind
+
+Server((os.environ["LOGGOS_HOST"], int(os.environ["PORT"])), Handler).serve_forever()
+"""
+RATE = 200
+CLIENTS = 20
+
+
+def web(name, version, count, **fields):
+    timing = {"drain_ms": 600_000, **fields.pop("timing", {})}  # so that only a release ends a drain
+    environment = (("VERSION", version),)
+    return service(name, "python", "-S", "-c", SERVER, count=count, ready="tcp", environment=environment, timing=timing, **fields)
+
+
+class Result(NamedTuple):
+    method: str
+    status: int
+    body: str
+    began_s: float
+    ended_s: float
+
+
+def request(connection, method, host):
+    began_s = time.monotonic()
+    try:
+        connection.request(method, "/", b"order" if method == "POST" else None, {"Host": host})
+        response = connection.getresponse()
+        return Result(method, response.status, response.read().decode(), began_s, time.monotonic())
+    except (OSError, http.client.HTTPException) as error:
+        connection.close()
+        return Result(method, 0, repr(error), began_s, time.monotonic())
+
+
+def connect(url):
+    return closing(http.client.HTTPConnection(url.removeprefix("http://"), timeout=DEADLINE_S))
+
+
+def wait_until_served(urls, host, bodies):
+    """Wait until each proxy has returned all of `bodies`."""
+    for url in urls:
+        with connect(url) as connection:
+            seen = set()
+            wait_for(lambda: seen.add(request(connection, "GET", host).body) or seen >= bodies, f"{bodies} at {url}")  # noqa: B023
+
+
+@contextmanager
+def load(urls, host):
+    """Send GET and POST in turns at `RATE` a second, without retries, and yield the growing list of results."""
+    results = []
+    stop = threading.Event()
+
+    def send(number):
+        with connect(urls[number % len(urls)]) as connection:
+            due_s = time.monotonic() + number / RATE
+            for method in itertools.cycle(("GET", "POST") if number % 4 < 2 else ("POST", "GET")):
+                if stop.wait(due_s - time.monotonic()):
+                    return
+                results.append(request(connection, method, host))
+                due_s += CLIENTS / RATE
+
+    threads = [threading.Thread(target=send, args=(number,)) for number in range(CLIENTS)]
+    for thread in threads:
+        thread.start()
+    try:
+        wait_for(lambda: len(results) >= RATE // 2, "the first requests")
+        yield results
+        count = len(results)
+        wait_for(lambda: len(results) >= count + RATE // 2, "the last requests")
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
+
+
+def open_tasks(fleet, name):
+    return [task for task in fleet.tasks(name) if task["state"] != "ended"]
+
+
+def wait_until_replaced(fleet, name, old, count):
+    old_ids = {task["id"] for task in old}
+    wait_for(lambda: not old_ids & {task["id"] for task in open_tasks(fleet, name)}, "the end of the old replicas")
+    return fleet.ready(name, count)
+
+
+@pytest.mark.process
+def test_a_rolling_update_under_load_fails_no_request(fleet):
+    """Rolling updates failed requests, because replicas got SIGTERM before the proxies had let go (kubernetes#43576)."""
+    fleet.apply(default_proxy(), web("rolled", "one", 3, routes=("rolled.example.org",)))
+    try:
+        old = fleet.ready("rolled", 3)
+        wait_until_served(fleet.proxies, "rolled.example.org", {f"one {task['node']}" for task in old})
+        with load(fleet.proxies, "rolled.example.org") as results:
+            fleet.apply(web("rolled", "two", 3, routes=("rolled.example.org",)))
+            wait_until_replaced(fleet, "rolled", old, 3)
+        assert [result for result in results if result.status != 200] == []
+        assert {(result.method, result.body[:3]) for result in results} == set(itertools.product(("GET", "POST"), ("one", "two")))
+    finally:
+        fleet.stop("proxy")
+        fleet.stop("rolled")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fault", ["killed", "frozen"])
+def test_losing_a_node_fails_only_the_posts_in_flight_there(fault):
+    with running_fleet(3) as fleet:
+        fleet.apply(default_proxy(), web("web", "one", 3, routes=("*",), timing={"replace_ms": 500}))
+        lost = [task for task in fleet.ready("web", 3) if task["node"] == 3]
+        wait_until_served(fleet.proxies[:2], "any", {"one 1", "one 2", "one 3"})
+        with load(fleet.proxies[:2], "any") as results:
+            if fault == "killed":
+                fleet.cluster.faults.kill_host(3)
+            else:
+                psutil.Process(lost[0]["pid"]).suspend()
+                fleet.cluster.faults.pause(3)
+            lost_s = time.monotonic()
+            wait_until_replaced(fleet, "web", lost, 3)
+        failed = [result for result in results if result.status != 200]
+        print(len(results), Counter((r.method, r.status, r.body) for r in failed), max(r.ended_s - r.began_s for r in results))
+        assert {(result.method, result.status) for result in failed} <= {("POST", 502)}
+        assert len(failed) <= CLIENTS
+        if fault == "killed":  # a frozen replica's kernel still accepts requests
+            assert [result for result in failed if result.began_s > lost_s] == []
+
+
+@pytest.mark.full
+def test_a_secured_proxy_serves_through_a_restart_of_its_node():
+    with running_fleet(1, secure=True) as fleet:
+        fleet.apply(replace(default_proxy(), policy="prequal"), web("web", "one", 2, routes=("shop.example.org",)))
+        old = fleet.ready("web", 2)
+        wait_until_served(fleet.proxies, "127.0.0.1", {"one 1"})
+        with load(fleet.proxies, "127.0.0.1") as results:
+            fleet.cluster.faults.kill(1)
+            fleet.cluster.faults.heal()
+            fleet.apply(web("web", "two", 2, routes=("shop.example.org",)))
+            wait_until_replaced(fleet, "web", old, 2)
+        assert [result for result in results if result.status != 200] == []
+        assert max(results, key=lambda result: result.began_s).body == "two 1"
+
+
+def version_at(endpoint):
+    with connect(endpoint.name) as connection:
+        return request(connection, "GET", "pooled").body[:3]
+
+
+@pytest.mark.process
+def test_a_pool_follows_scaling_and_updates_and_holds_up_a_drain(fleet):
+    async def version_in_asyncio():
+        async with await loggos.connect_async(fleet.hosts) as cluster, Pool(cluster.service("pooled")) as pool:
+            return await pool.call(lambda endpoint: asyncio.to_thread(version_at, endpoint))
+
+    fleet.apply(web("pooled", "one", 1))
+    try:
+        old = fleet.ready("pooled")
+        with loggos.connect(fleet.hosts) as cluster, Pool(cluster.service("pooled")) as pool:
+            with pool.lease() as held:
+                assert cluster.service("pooled").addresses() == [held.name]
+                fleet.apply(web("pooled", "two", 1))
+                wait_for(lambda: pool.endpoints() != (held,), "the update")
+                fleet.call("fleet.scale", name="pooled", replicas=2)
+                wait_for(lambda: len(set(pool.endpoints()) - {held}) == 2 == len(pool.endpoints()), "two other replicas")
+                assert [task["id"] for task in fleet.tasks("pooled", "draining")] == [old[0]["id"]]
+                assert version_at(held) == "one"
+                assert pool.call_in_thread(version_at) == "two"
+            wait_until_replaced(fleet, "pooled", old, 2)
+        assert asyncio.run(version_in_asyncio()) == "two"
+    finally:
+        fleet.stop("pooled")
