@@ -39,13 +39,19 @@ def load_job(code: Sequence[str]) -> Job:
     return jobs[name].with_reference(f"{file}:{name}")
 
 
-def _run_file(file: str) -> dict[str, object]:
+def make_importable(file: str) -> str:
+    """Let this process import what the job's file at this absolute path imports. Return the module name under which it runs."""
     root = os.path.dirname(file)
     name = "__job__"
     while os.path.isfile(os.path.join(root, "__init__.py")) and root != os.path.dirname(root):
         root, package = os.path.split(root)
         name = f"{package}.{name}"  # so that relative imports work
     add_import_paths([root, os.path.dirname(file), os.getcwd()])
+    return name
+
+
+def _run_file(file: str) -> dict[str, object]:
+    name = make_importable(file)
     model.LOADING.append(file)
     try:
         return runpy.run_path(file, run_name=name)

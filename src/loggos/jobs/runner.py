@@ -9,7 +9,7 @@ import secrets
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -25,6 +25,10 @@ from loggos.jobs.ledger.local import LocalBackend
 from loggos.jobs.output_committer import check_output_absent
 from loggos.jobs.records import CHANGEABLE, AttemptFailure, Counters, JobError, JobSettings, JobSpec
 from loggos.jobs.shipping import import_paths
+from loggos.jobs.submitted import WORKLOAD_NOTE, is_submitted
+
+if TYPE_CHECKING:
+    from loggos.jobs.ledger.cluster import ClusterBackend
 
 DEFAULT_CLUSTER: Final = "127.0.0.1:2181"
 _ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
@@ -43,14 +47,24 @@ class JobResult(NamedTuple):
     skipped: list[AttemptFailure]
 
 
+def make_id() -> str:
+    """Return an id for a job that has none, in Hadoop's format, which tools search for."""
+    return f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"
+
+
+def check_id(job: str) -> None:
+    """Raise JobError unless `job` can be a job's id."""
+    if not _ID.fullmatch(job):
+        raise JobError(f"{job!r} cannot be a job's id: use up to 100 letters, digits and .-_")
+
+
 def backend_for(job: str, cluster: str) -> LedgerBackend:
     """Open the store that holds, or will hold, a job's progress log: the local SQLite file or a cluster.
 
     A job that already has a local log stays local. Otherwise `cluster` is used, or else the cluster on which this machine last
     ran the job. If there is neither, the job is local.
     """
-    if not _ID.fullmatch(job):
-        raise JobError(f"{job!r} cannot be a job's id: use up to 100 letters, digits and .-_")
+    check_id(job)
     local = LocalBackend()
     if local.read(job, 0) or not (cluster := cluster or local.cluster_jobs().get(job, "")):
         return local
@@ -76,11 +90,15 @@ def _default_cluster() -> str:
     return ",".join(profile.cluster) if profile is not None and profile.cluster else DEFAULT_CLUSTER
 
 
-def _canonical_url(url: str, backend: Any) -> str:
+def _canonical_url(url: str, ledger: Ledger) -> str:
     """Return an input or output URL in a form that means the same in every process, regardless of its environment.
 
-    A relative path becomes absolute, and a URL without a host gets the address of `backend`'s cluster.
+    A relative path becomes absolute, and a URL without a host gets the address of the ledger's cluster, unless the job is
+    submitted and must outlast the node at that address.
     """
+    backend: Any = ledger.backend
+    if is_submitted(ledger.job) and url.startswith(("loggos:///", "topic://")):
+        return url if url.startswith("loggos:") else f"kafka:///{url.removeprefix('topic://')}"
     if url.startswith("loggos:///"):
         return f"loggos://{backend.cluster.partition('/')[0]}{url.removeprefix('loggos://')}"
     return (
@@ -94,8 +112,8 @@ def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], set
     `urls` holds the inputs, followed by the output. If `ledger`, the job's progress log, shows an earlier run, the inputs, the
     output and the settings that cannot change must be the same as then.
     """
-    *inputs, output = [_canonical_url(url, ledger.backend) for url in urls]
-    side = {each: _canonical_url(os.fspath(url), ledger.backend) for each, url in settings.get("side_files", {}).items()}
+    *inputs, output = [_canonical_url(url, ledger) for url in urls]
+    side = {each: _canonical_url(os.fspath(url), ledger) for each, url in settings.get("side_files", {}).items()}
     try:
         requested = msgspec.convert({**settings, "side_files": side}, JobSettings)
     except msgspec.ValidationError as error:
@@ -132,7 +150,7 @@ def run(
 
     `on_entry` is called with each entry that this run appends to the job's progress log. `told` is that argument's former name.
     """
-    job = id or f"job_{time.time_ns() // 1_000_000}_{secrets.randbelow(10_000):04}"  # Hadoop's format, which tools search for
+    job = id or make_id()
     name = "+".join([step.name for stage in stages for step in stage.steps])
     cluster = cluster or cluster_of([output, *inputs, *map(os.fspath, settings.get("side_files", {}).values())])
     engine = create_engine(engine, workers) if isinstance(engine, str) else engine
@@ -144,6 +162,8 @@ def run(
             with closing(LocalBackend()) as local:
                 local.remember_cluster(job, backend.cluster)
         backend.mark_running(job)
+        if is_submitted(job):
+            cast("ClusterBackend", backend).write_note(job, WORKLOAD_NOTE, os.environ["LOGGOS_WORKLOAD"])
         try:
             JobCoordinator(ledger, spec, stages, engine).run()
         except JobError:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import gc
 import os
 from contextlib import closing
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from typer import Argument, Option
 
-from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, PASS_THROUGH, JsonOption, command_group
+from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, DEFAULT_CLUSTER, PASS_THROUGH, ClusterOption, JsonOption, command_group
 
-job_app = command_group("Run and manage resumable MapReduce jobs, on this machine's cores or on Dask.")
+job_app = command_group("Run and manage resumable MapReduce jobs, on this machine's cores, on the cluster or on Dask.")
 
 Id = Annotated[str, Argument(help="The job's id, as `loggos job ls` shows it")]
 Cluster = Annotated[
@@ -25,6 +26,19 @@ Skip = Annotated[int | None, Option(min=0, help="Failing records that may be ski
 Timeout = Annotated[float | None, Option(min=0, help="Seconds that a task may make no progress; 0 is no limit [default: 600]")]
 Memory = Annotated[int | None, Option(min=1, help="Memory limit per worker, in MiB [default: its share of the machine's]")]
 Encoding = Annotated[str | None, Option(help="Encoding of input text that is not UTF-8, UTF-16 or UTF-32")]
+Code = Annotated[str, Argument(metavar="FILE.py:NAME", help="The job in a Python file, or `sort` for the built-in sort")]
+Inputs = Annotated[list[str], Option(help="File, directory, pattern, URL or topic://NAME; repeatable")]
+Output = Annotated[str, Option(help="Output directory, which must not exist")]
+GivenId = Annotated[str, Option(help="Id for the job. Running with the same id resumes it")]
+Format = Annotated[str | None, Option(help="text, bytes, jsonl, csv, tsv, parquet or records:SIZE [default: the job's]")]
+Reducers = Annotated[int | None, Option(min=1, help="Reduce tasks [default: one per 128 MiB of input]")]
+SideFiles = Annotated[list[str] | None, Option(metavar="URL[#NAME]", help="File for self.side(NAME); repeatable")]
+Params = Annotated[list[str] | None, Option(metavar="NAME=VALUE", help="Entry of self.params; repeatable")]
+Snapshot = Annotated[bool | None, Option("--snapshot", help="Read loggos:// input from a snapshot")]
+Speculate = Annotated[bool | None, Option(help="Start a second attempt at slow tasks [default: on]")]
+Split = Annotated[int | None, Option(min=1, help="Input per map task, in MiB [default: 64]")]
+Spill = Annotated[int | None, Option(min=1, help="Output that a mapper buffers, in MiB [default: 128]")]
+_WHERE = "Where it runs"
 
 
 def _job_settings(**settings: Any) -> dict[str, Any]:
@@ -35,20 +49,18 @@ def _job_settings(**settings: Any) -> dict[str, Any]:
 
 @job_app.command()
 def run(
-    job: Annotated[str, Argument(metavar="FILE.py:NAME", help="The job in a Python file, or `sort` for the built-in sort")],
-    input: Annotated[list[str], Option(help="File, directory, pattern, URL or topic://NAME; repeatable")],
-    output: Annotated[str, Option(help="Output directory, which must not exist")],
-    id: Annotated[str, Option(help="Id for the job. Running with the same id resumes it")] = "",
-    format: Annotated[
-        str | None, Option(help="text, bytes, jsonl, csv, tsv, parquet or records:SIZE [default: the job's]")
-    ] = None,
-    reducers: Annotated[int | None, Option(min=1, help="Reduce tasks [default: one per 128 MiB of input]")] = None,
-    side_file: Annotated[list[str] | None, Option(metavar="URL[#NAME]", help="File for self.side(NAME); repeatable")] = None,
-    param: Annotated[list[str] | None, Option(metavar="NAME=VALUE", help="Entry of self.params; repeatable")] = None,
-    snapshot: Annotated[bool | None, Option("--snapshot", help="Read loggos:// input from a snapshot")] = None,
-    speculate: Annotated[bool | None, Option(help="Start a second attempt at slow tasks [default: on]")] = None,
-    split_mb: Annotated[int | None, Option(min=1, help="Input per map task, in MiB [default: 64]")] = None,
-    spill_mb: Annotated[int | None, Option(min=1, help="Output that a mapper buffers, in MiB [default: 128]")] = None,
+    job: Code,
+    input: Inputs,
+    output: Output,
+    id: GivenId = "",
+    format: Format = None,
+    reducers: Reducers = None,
+    side_file: SideFiles = None,
+    param: Params = None,
+    snapshot: Snapshot = None,
+    speculate: Speculate = None,
+    split_mb: Split = None,
+    spill_mb: Spill = None,
     engine: Engine = "local",
     workers: Workers = 0,
     attempts: Attempts = None,
@@ -78,6 +90,67 @@ def run(
 
         gc.freeze()  # spares the exit a garbage collection over all imported objects
         raise typer.Exit(run_with_progress(load_job([job]), input, output, {**settings, "engine": started}, as_json))
+
+
+@job_app.command()
+def submit(
+    job: Code,
+    input: Annotated[list[str], Option(help="URL such as loggos:///PATH, or topic://NAME; repeatable")],
+    output: Annotated[str, Option(help="URL of the output directory, which must not exist")],
+    id: GivenId = "",
+    format: Format = None,
+    reducers: Reducers = None,
+    side_file: SideFiles = None,
+    param: Params = None,
+    snapshot: Snapshot = None,
+    speculate: Speculate = None,
+    split_mb: Split = None,
+    spill_mb: Spill = None,
+    attempts: Attempts = None,
+    skip: Skip = None,
+    timeout: Timeout = None,
+    encoding: Encoding = None,
+    folder: Annotated[Path | None, Option(metavar="DIR", help="The folder to upload [default: that of the job's file]")] = None,
+    cpu: Annotated[str, Option(metavar="CORES", help="Cores for the job, or for each worker", rich_help_panel=_WHERE)] = "1",
+    memory: Annotated[str, Option(metavar="SIZE", help="Memory for the job, or each worker", rich_help_panel=_WHERE)] = "1GiB",
+    workers: Annotated[int, Option(min=0, help="Dask workers to run on any nodes", rich_help_panel=_WHERE)] = 0,
+    queue: Annotated[str, Option(metavar="NAME", help="Queue whose share it uses", rich_help_panel=_WHERE)] = "",
+    priority: Annotated[int, Option(help="It may evict tasks of a lower one", rich_help_panel=_WHERE)] = 0,
+    constraint: Annotated[list[str] | None, Option(help='Such as "zone = a"; repeatable', rich_help_panel=_WHERE)] = None,
+    replace_after: Annotated[str, Option(metavar="TIME", help="Leave a silent node after this", rich_help_panel=_WHERE)] = "18s",
+    detach: Annotated[bool, Option("--detach", "-d", help="Print the job's id, and do not wait")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Run a job on the cluster. It continues if this command ends, or if its node is lost.
+
+    Example: loggos job submit words.py:words --input loggos:///books --output loggos:///counts --workers 3
+    """
+    from loggos.cli.fleet.connect import fleet_client
+    from loggos.cli.job import submission
+    from loggos.jobs.runner import make_id
+
+    room = submission.Reservation.parse(cpu, memory, workers, queue, priority, constraint or (), replace_after)
+    code, folder = submission.code_reference(job, folder)
+    id = id or make_id()
+    options = submission.run_options(format=format, reducers=reducers, param=param, snapshot=snapshot, speculate=speculate)
+    options += submission.run_options(split_mb=split_mb, spill_mb=spill_mb, attempts=attempts, skip=skip, timeout=timeout)
+    options += submission.run_options(encoding=encoding, json=as_json or None)
+    with fleet_client(cluster) as api:
+        urls = {"input": input, "output": [output], "side_file": side_file or []}
+        urls = {name: [submission.portable_url(url, api.cluster) for url in given] for name, given in urls.items()}
+        submission.submit(api, id, submission.job_specs(id, code, options + submission.run_options(**urls), room), folder)
+        raise typer.Exit(submission.follow(api, id, is_detached=detach, as_json=as_json))
+
+
+@job_app.command(hidden=True)
+def worker(job: Code, threads: Annotated[int, Option(min=1)] = 1, memory_mb: Annotated[int, Option(min=1)] = 1024) -> None:
+    """Run a Dask worker of a submitted job. Only the fleet runs this command."""
+    from loggos.jobs.engines.dask_fleet import run_worker
+    from loggos.jobs.loader import make_importable
+
+    make_importable(os.path.abspath(job if os.path.isfile(job) else job.rpartition(":")[0] or job))
+    run_worker(threads, memory_mb << 20)
 
 
 @job_app.command(context_settings=PASS_THROUGH)
@@ -114,12 +187,22 @@ def retry(
 ) -> None:
     """Resume a failed or interrupted job, with the current version of its code.
 
+    A job that was submitted runs on the cluster again, with the code that was uploaded. To change that, submit it with its --id.
+
     Example: loggos job retry nightly --skip 10
     """
-    from loggos.cli.job.management import enter_directory, open_ledger
+    from loggos.cli.job.management import enter_directory, locate, open_ledger
     from loggos.cli.job.progress import run_with_progress
     from loggos.jobs.loader import load_job
 
+    if (found := locate(id, cluster)).is_submitted or not found.has_started:
+        from loggos.cli.job import submission
+
+        if found.is_submitted or submission.find_unstarted(id, found.cluster):
+            if engine != "local" or workers:
+                raise typer.BadParameter(f"job {id} runs on the cluster: change its workers with `loggos job submit … --id {id}`")
+            options = submission.run_options(attempts=attempts, skip=skip, timeout=timeout, memory_mb=memory_mb, encoding=encoding)
+            raise typer.Exit(submission.retry(id, found.cluster, options + submission.run_options(json=as_json or None)))
     with open_ledger(id, cluster, is_trusted=True) as ledger:
         spec, cluster = ledger.state.spec, ledger.backend.cluster
     enter_directory(spec)
@@ -197,3 +280,7 @@ def rm(id: Id, cluster: Cluster = "") -> None:
     from loggos.cli.job import management
 
     management.remove_job(id, cluster)
+
+
+job_app.command("status", hidden=True)(show)  # the words of Slurm and Ray for the same commands
+job_app.command("cancel", hidden=True)(kill)

@@ -9,12 +9,13 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.framework import CLUSTER_VARIABLE
 from loggos.cli.job.preflight import check_ledger_cluster
 from loggos.cli.job.progress import print_counters
 from loggos.cli.probe import require_sign_in
@@ -28,6 +29,7 @@ from loggos.jobs.records import JobError, JobSpec
 from loggos.jobs.replay import replay_task
 from loggos.jobs.runner import backend_for
 from loggos.jobs.shipping import enter_job_environment
+from loggos.jobs.submitted import WORKLOAD_NOTE
 
 _FAILURES_SHOWN = 10  # the limit applies separately to failures and to skipped records
 
@@ -44,12 +46,31 @@ def open_ledger(job: str, cluster: str, *, is_trusted: bool = False) -> Iterator
             where = f"in the cluster at {backend.cluster}" if backend.cluster else "on this machine"
             error = Situation.NOT_FOUND.error(kind="job", name=job, command="loggos job ls")
             raise CommandError(error.situation, f"{error}; it was looked for {where}")
+        if backend.cluster and ledger.state.spec.work.startswith("loggos:///"):  # a submitted job's URLs name no address
+            os.environ[CLUSTER_VARIABLE] = backend.cluster
         try:
             yield ledger
         except OSError as cause:
             if cause.filename is None and cause.errno in (errno.EPIPE, errno.ENOSPC):
                 raise  # writing the output failed
             raise JobError(f"cannot use the work directory of job {job}: {cause}") from None
+
+
+class Whereabouts(NamedTuple):
+    """The cluster that stores a job's state or would, whether it has any, and whether the job is known to be submitted."""
+
+    cluster: str = ""
+    has_started: bool = True
+    is_submitted: bool = False
+
+
+def locate(job: str, cluster: str) -> Whereabouts:
+    """Find out whether the fleet must be asked about a job: it was submitted, or it has no state and may wait to be placed."""
+    check_ledger_cluster(job, cluster)
+    with closing(backend_for(job, cluster)) as backend:
+        if not isinstance(backend, ClusterBackend):
+            return Whereabouts()
+        return Whereabouts(backend.cluster, backend.has_entries(job), bool(backend.read_note(job, WORKLOAD_NOTE)))
 
 
 def enter_directory(spec: JobSpec) -> None:
@@ -99,6 +120,11 @@ def list_jobs(cluster: str, as_json: bool) -> None:
 
 def show_job(job: str, cluster: str, as_json: bool) -> None:
     """Print a job's state, its latest failures and skipped records, and the logs of its tasks."""
+    if not (found := locate(job, cluster)).has_started:
+        from loggos.cli.job import submission
+
+        if submission.show_unstarted(job, found.cluster, as_json):
+            return
     with open_ledger(job, cluster) as ledger:
         summary, state = _summary(ledger), ledger.state
     failures = {"failed": state.failures, "skipped": [failure for done in state.all_commits() for failure in done.skipped]}
@@ -133,6 +159,11 @@ def show_counters(job: str, cluster: str, as_json: bool) -> None:
 
 def kill_job(job: str, cluster: str) -> None:
     """Kill a job. Its work directory is removed only if this user started the job, since another user could name any path."""
+    if not (found := locate(job, cluster)).has_started:
+        from loggos.cli.job import submission
+
+        if submission.kill_unstarted(job, found.cluster):
+            return
     with open_ledger(job, cluster) as ledger:
         kill(ledger)
         try:

@@ -134,7 +134,8 @@ def _graph(whole: TaskAttempt, maps: list[Any]) -> Any:
 class DaskEngine(Engine):
     """Runs task attempts on the Dask cluster whose scheduler is at `address`. If that is empty, it starts a LocalCluster."""
 
-    def __init__(self, address: str, shuffles: bool, workers: int = 0) -> None:
+    def __init__(self, address: str, shuffles: bool, workers: int = 0, security: Any = None) -> None:
+        self._security = security
         self._address = address
         self.shuffles = shuffles
         self._workers = workers
@@ -146,7 +147,7 @@ class DaskEngine(Engine):
         try:
             if not self._address:
                 return distributed.Client(set_as_default=False, silence_logs=logging.CRITICAL, **own)
-            return distributed.Client(self._address, timeout=CONNECT_S, set_as_default=False)
+            return distributed.Client(self._address, timeout=CONNECT_S, set_as_default=False, security=self._security)
         except (OSError, ValueError):
             raise JobError(
                 f"cannot connect to the Dask scheduler at {self._address}: start it, or use another --engine"

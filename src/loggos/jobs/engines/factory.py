@@ -17,6 +17,8 @@ _DASK: Final = re.compile(r"dask(?:://([^?]*))?(?:\?shuffle=(p2p|files))?")
 def create_engine(name: str, workers: int) -> Engine:
     """Return the task execution engine called `name`: "local", "inline", "dask" or "dask://HOST:PORT".
 
+    The engine "fleet" is that of `loggos job submit --workers N`.
+
     `workers` is the number of workers, or 0 for the default. Raises JobError if the engine is unknown or not installed.
     """
     if workers < 0:
@@ -29,10 +31,12 @@ def create_engine(name: str, workers: int) -> Engine:
         from loggos.jobs.engines.inline import InlineEngine
 
         return InlineEngine()
-    if (match := _DASK.fullmatch(name)) is None:
+    match = _DASK.fullmatch(name)
+    if match is None and name != "fleet":
         raise JobError(f"there is no engine {name!r}: give local, inline, dask, or dask://HOST:PORT[?shuffle=files]")
     try:
         from loggos.jobs.engines.dask import DaskEngine
+        from loggos.jobs.engines.dask_fleet import FleetDaskEngine
     except ImportError:
         raise JobError("this engine needs Dask: pip install 'loggos[dask]'") from None
-    return DaskEngine(match[1] or "", match[2] != "files", workers)
+    return DaskEngine(match[1] or "", match[2] != "files", workers) if match else FleetDaskEngine()

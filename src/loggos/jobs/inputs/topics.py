@@ -5,6 +5,7 @@ The offsets are fixed when the job is planned. Records of aborted transactions a
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -34,7 +35,8 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
     from loggos.security.kafka_settings import SignInErrors, librdkafka_settings
     from loggos.security.profile import find_profile
 
-    settings = {"bootstrap.servers": urlsplit(url).netloc, "group.id": "loggos-job", "enable.auto.commit": False, "log_level": 0}
+    servers = urlsplit(url).netloc or _own_broker()
+    settings = {"bootstrap.servers": servers, "group.id": "loggos-job", "enable.auto.commit": False, "log_level": 0}
     settings |= {"enable.partition.eof": True, "auto.offset.reset": "error", "isolation.level": "read_committed"}
     errors = SignInErrors()
 
@@ -50,6 +52,16 @@ def _consumer(url: str) -> Iterator[tuple[Any, Any]]:
             yield consumer, kafka
     except kafka.KafkaException as error:
         raise InputError(f"{url} cannot be read: {error.args[0].str()}; check its name, its offsets and the brokers") from None
+
+
+def _own_broker() -> str:
+    """Return the address of a broker of the cluster in $LOGGOS_CLUSTER, which is what a submitted job's kafka:///NAME means."""
+    from loggos.jobs.ledger.cluster import ClusterBackend
+
+    if not (cluster := os.environ.get("LOGGOS_CLUSTER")):
+        raise JobError("a Kafka URL needs its brokers, as in kafka://HOST:9092/NAME")
+    with closing(ClusterBackend(cluster)) as backend:
+        return backend.kafka_address()
 
 
 def _metadata(consumer: Any, kafka: Any, topic: str) -> Any:

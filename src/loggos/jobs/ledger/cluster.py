@@ -186,6 +186,25 @@ class ClusterBackend:
         """Return whether a live process is running the job, as shown by its ephemeral znode."""
         return any(name.startswith("by-") for name in self._children(f"{ROOT}/{job}"))
 
+    def write_note(self, job: str, name: str, text: str) -> None:
+        """Store a text beside a job's progress log, under a `name` that is not a number. It is not signed."""
+        try:
+            self._create(job, name, text.encode(), may_add_job=True)
+        except NodeExistsError:
+            self._call(self._client.set_async, f"{ROOT}/{job}/{name}", text.encode())
+
+    def read_note(self, job: str, name: str) -> str:
+        """Return the text that `write_note` has stored, or "" if there is none."""
+        try:
+            return bytes(self._call(self._client.get_async, f"{ROOT}/{job}/{name}")[0]).decode(errors="replace")
+        except NoNodeError:
+            return ""
+
+    def has_entries(self, job: str) -> bool:
+        """Return whether a job's progress log has begun."""
+        self._call(self._client.sync_async, ROOT)
+        return self._call(self._client.exists_async, f"{ROOT}/{job}/0") is not None
+
     def delete(self, job: str) -> None:
         """Delete the znodes of a job's progress log, the last entry first, so that an interrupted deletion leaves a valid log."""
         names = sorted(self._children(f"{ROOT}/{job}"), key=lambda name: (len(name), name), reverse=True)

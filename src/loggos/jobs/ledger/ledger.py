@@ -23,6 +23,7 @@ from loggos.jobs import frames
 from loggos.jobs.ledger.entries import JobState, JobStatus, LedgerEntry, StatusChanged
 from loggos.jobs.limits import ENTRY_BYTES_MAX
 from loggos.jobs.records import JobError
+from loggos.jobs.submitted import delivered_key, is_submitted
 
 _DECODER: Final[msgspec.msgpack.Decoder[LedgerEntry]] = msgspec.msgpack.Decoder(LedgerEntry)
 
@@ -80,6 +81,11 @@ def signing_key() -> bytes:
     return path.read_bytes()
 
 
+def job_key(job: str) -> bytes:
+    """Return the key that signs one job's state and data: derived from the user's key, or in a submitted job delivered."""
+    return delivered_key() if is_submitted(job) else hmac.digest(signing_key(), job.encode(), "sha256")
+
+
 class Ledger:
     """Reads and appends to the durable log of one job's progress, from which a stopped job is resumed.
 
@@ -103,7 +109,7 @@ class Ledger:
         self.job = job
         self._is_trusted = is_trusted
         self._on_entry = on_entry
-        self.secret = hmac.digest(signing_key(), job.encode(), "sha256")
+        self.secret = job_key(job)
         self.state = self.STATE()
         self.length = 0
         self.catch_up()

@@ -1,0 +1,140 @@
+"""Spans a submitted job over several nodes: a Dask scheduler in the job's coordinator, and Dask workers that are fleet tasks.
+
+The coordinator writes its scheduler's address beside the job's ledger, and the workers follow that note to a coordinator that has
+moved. Dask runs whatever its peers send, so every connection needs TLS with a certificate that is derived from the job's key, also
+on loopback. Map output is stored in files, so that a coordinator's successor keeps all committed tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import os
+import sys
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime
+from typing import Any, Final, NoReturn
+
+import dask
+import distributed
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from loggos.base.addresses import join_address
+from loggos.base.task_identity import task_cluster
+from loggos.jobs.engines.dask import DaskEngine
+from loggos.jobs.ledger.cluster import ClusterBackend
+from loggos.jobs.records import JobError
+from loggos.jobs.submitted import JOB_VARIABLE, delivered_key, is_submitted
+
+SCHEDULER_NOTE: Final = "scheduler"  # the coordinator's task id, a space, and the address of its scheduler
+FOLLOW_INTERVAL_S: Final = 1.0
+_SETTINGS: Final = {
+    "distributed.scheduler.http.routes": [],  # Dask always opens an HTTP port, which has no authentication
+    "distributed.worker.http.routes": [],
+    "distributed.scheduler.worker-ttl": "30s",  # after which a silent node's attempts run elsewhere; the default is 5 minutes
+    "distributed.worker.profile.enabled": False,
+}
+_HTTP_ADDRESS: Final = "127.0.0.1:0"
+
+
+def job_security(job_key: bytes) -> Any:
+    """Return Dask's TLS settings for a job. All holders of its key derive the same certificate, and trust no other."""
+    key = Ed25519PrivateKey.from_private_bytes(hmac.digest(job_key, b"dask tls", "sha256"))
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Loggos job")])
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *(datetime(year, 1, 1, tzinfo=UTC) for year in (2000, 2999)))
+    builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    certificate = builder.sign(key, None).public_bytes(serialization.Encoding.PEM).decode()
+    private = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    parts = {"cert": certificate, "key": private.decode()}
+    files = {f"tls_{role}_{part}": text for role in ("client", "scheduler", "worker") for part, text in parts.items()}
+    return distributed.Security(require_encryption=True, tls_ca_file=certificate, **files)
+
+
+def _own_job() -> str:
+    job = os.environ.get(JOB_VARIABLE, "")
+    if not is_submitted(job) or "PORT" not in os.environ:
+        raise JobError("the engine fleet is only for submitted jobs: use `loggos job submit --workers N`")
+    return job
+
+
+def _own_address() -> tuple[str, int]:
+    """Return the host at which other nodes reach this task, which is that of its own node, and the task's port."""
+    return task_cluster().partition(",")[0].rpartition(":")[0].strip("[]"), int(os.environ["PORT"])
+
+
+class FleetDaskEngine(DaskEngine):
+    """Runs task attempts on the job's own workers, through a scheduler in this process."""
+
+    def __init__(self) -> None:
+        job = _own_job()
+        host, port = _own_address()
+        security = job_security(delivered_key())
+        dask.config.set(_SETTINGS)
+        with ExitStack() as started:
+            scheduler = distributed.LocalCluster(
+                n_workers=0,
+                host=host,
+                scheduler_port=port,
+                security=security,
+                dashboard_address=_HTTP_ADDRESS,
+                scheduler_kwargs={"dashboard": False},
+                silence_logs=logging.CRITICAL,
+            )
+            started.callback(scheduler.close)
+            address = f"tls://{join_address(host, port)}"
+            with closing(ClusterBackend(task_cluster())) as backend:
+                backend.write_note(job, SCHEDULER_NOTE, f"{os.environ['LOGGOS_TASK']} {address}")
+            super().__init__(address, shuffles=False, security=security)
+            self._started = started.pop_all()
+
+    def close(self) -> None:
+        """Cancel all task attempts, and stop the scheduler."""
+        super().close()
+        self._started.close()
+
+
+def run_worker(threads: int, memory_bytes: int) -> NoReturn:
+    """Run `threads` attempts at a time for the job's coordinator, whichever that is, until this task is stopped.
+
+    When the coordinator ends or moves, the process replaces itself by a fresh one. That also ends the attempts that it runs.
+    """
+    dask.config.set(_SETTINGS)
+    logging.getLogger("distributed").setLevel(logging.ERROR)
+    with closing(ClusterBackend(task_cluster())) as backend:
+        # Unlike `asyncio.run`, this does not wait for the threads of the attempts.
+        asyncio.new_event_loop().run_until_complete(_serve_one_coordinator(backend, _own_job(), threads, memory_bytes))
+    sys.stderr.flush()
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+
+
+async def _serve_one_coordinator(backend: ClusterBackend, job: str, threads: int, memory_bytes: int) -> None:
+    async def note_other_than(known: str) -> str:
+        while (note := await asyncio.to_thread(backend.read_note, job, SCHEDULER_NOTE)) in ("", known):
+            await asyncio.sleep(FOLLOW_INTERVAL_S)
+        return note
+
+    async def work(scheduler: str) -> None:
+        host, port = _own_address()
+        worker = distributed.Worker(
+            scheduler,
+            host=host,
+            port=port,
+            nthreads=threads,
+            memory_limit=memory_bytes,
+            security=job_security(delivered_key()),
+            dashboard=False,
+            dashboard_address=_HTTP_ADDRESS,
+        )
+        await worker
+        await worker.finished()
+
+    note = await note_other_than("")
+    ends = [asyncio.ensure_future(note_other_than(note)), asyncio.ensure_future(work(note.partition(" ")[2]))]
+    done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+    for each in done:
+        if (error := each.exception()) is not None and not isinstance(error, OSError | RuntimeError):  # Dask's, for a lost peer
+            raise error
+    await asyncio.sleep(FOLLOW_INTERVAL_S)  # so that a scheduler that refuses this worker is not tried without a pause
