@@ -75,16 +75,16 @@ def run(
     Example: loggos run --folder . --cpu 2 --memory 4GiB -- python train.py
     """
     spec = WorkloadSpec(
-        name=f"{_parsed('--name', values.parse_name, name)}-{os.urandom(_SUFFIX_BYTES).hex()}",
+        name=f"{parsed('--name', values.parse_name, name)}-{os.urandom(_SUFFIX_BYTES).hex()}",
         kind=Kind.TASK,
-        command=_parsed("COMMAND", values.parse_command, command),
+        command=parsed("COMMAND", values.parse_command, command),
         resources=msgspec.structs.replace(
             default_resources(),
-            cpu_milli=_parsed("--cpu", values.parse_cpu, cpu),
-            memory_mib=_parsed("--memory", values.parse_memory, memory),
+            cpu_milli=parsed("--cpu", values.parse_cpu, cpu),
+            memory_mib=parsed("--memory", values.parse_memory, memory),
             gpus=gpus,
         ),
-        timing=msgspec.structs.replace(default_timing(), run_ms=_parsed("--timeout", values.parse_duration, timeout or 0)),
+        timing=msgspec.structs.replace(default_timing(), run_ms=parsed("--timeout", values.parse_duration, timeout or 0)),
         count=count,
         environment=_environment(env or ()),
         secrets=tuple(SecretRef(each) for each in sorted(set(secret or ()))),
@@ -92,7 +92,7 @@ def run(
         queue=queue,
         priority=priority,
         is_gang=gang,
-        constraints=tuple(_parsed("--constraint", values.parse_constraint, each) for each in constraint or ()),
+        constraints=tuple(parsed("--constraint", values.parse_constraint, each) for each in constraint or ()),
         tolerates=tuple(tolerate or ()),
         retries=retries,
         is_temporary=True,
@@ -123,7 +123,8 @@ def start(
             print(f"{name}: started run {number}")
 
 
-def _parsed(option: str, parse: Callable[[object], T], value: object) -> T:
+def parsed(option: str, parse: Callable[[object], T], value: object) -> T:
+    """Return `parse(value)`, or raise its InputError with the name of the option."""
     try:
         return parse(value)
     except InputError as error:
@@ -137,7 +138,7 @@ def _environment(words: Sequence[str]) -> Pairs:
         name, has_value, value = word.partition("=")
         if not has_value and name not in os.environ:
             raise InputError(f"--env: {values.shown(name)} is not set here: write NAME=VALUE")
-        variables.update([_parsed("--env", partial(values.parse_variable, name), value if has_value else os.environ[name])])
+        variables.update([parsed("--env", partial(values.parse_variable, name), value if has_value else os.environ[name])])
     return tuple(sorted(variables.items()))
 
 

@@ -11,7 +11,15 @@ from typing import Annotated, Any
 import typer
 from typer import Argument, Option
 
-from loggos.cli.framework import ADDRESSES, CLUSTER_VARIABLE, DEFAULT_CLUSTER, PASS_THROUGH, ClusterOption, JsonOption, command_group
+from loggos.cli.framework import (
+    ADDRESSES,
+    CLUSTER_VARIABLE,
+    DEFAULT_CLUSTER,
+    PASS_THROUGH,
+    ClusterOption,
+    JsonOption,
+    command_group,
+)
 
 job_app = command_group("Run and manage resumable MapReduce jobs, on this machine's cores, on the cluster or on Dask.")
 
@@ -201,7 +209,9 @@ def retry(
         if found.is_submitted or submission.find_unstarted(id, found.cluster):
             if engine != "local" or workers:
                 raise typer.BadParameter(f"job {id} runs on the cluster: change its workers with `loggos job submit … --id {id}`")
-            options = submission.run_options(attempts=attempts, skip=skip, timeout=timeout, memory_mb=memory_mb, encoding=encoding)
+            options = submission.run_options(
+                attempts=attempts, skip=skip, timeout=timeout, memory_mb=memory_mb, encoding=encoding
+            )
             raise typer.Exit(submission.retry(id, found.cluster, options + submission.run_options(json=as_json or None)))
     with open_ledger(id, cluster, is_trusted=True) as ledger:
         spec, cluster = ledger.state.spec, ledger.backend.cluster

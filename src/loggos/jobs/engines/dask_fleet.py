@@ -1,7 +1,7 @@
 """Spans a submitted job over several nodes: a Dask scheduler in the job's coordinator, and Dask workers that are fleet tasks.
 
 The coordinator writes its scheduler's address beside the job's ledger, and the workers follow that note to a coordinator that has
-moved. Dask runs whatever its peers send, so every connection needs TLS with a certificate that is derived from the job's key, also
+moved. Dask runs whatever its peers send, so every connection needs TLS with a certificate derived from the job's key, also
 on loopback. Map output is stored in files, so that a coordinator's successor keeps all committed tasks.
 """
 
@@ -44,7 +44,9 @@ def job_security(job_key: bytes) -> Any:
     """Return Dask's TLS settings for a job. All holders of its key derive the same certificate, and trust no other."""
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(job_key, b"dask tls", "sha256"))
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Loggos job")])
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, *(datetime(year, 1, 1, tzinfo=UTC) for year in (2000, 2999)))
+    builder = x509.CertificateBuilder(
+        name, name, key.public_key(), 1, *(datetime(year, 1, 1, tzinfo=UTC) for year in (2000, 2999))
+    )
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     certificate = builder.sign(key, None).public_bytes(serialization.Encoding.PEM).decode()
     private = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
@@ -112,9 +114,10 @@ def run_worker(threads: int, memory_bytes: int) -> NoReturn:
 
 async def _serve_one_coordinator(backend: ClusterBackend, job: str, threads: int, memory_bytes: int) -> None:
     async def note_other_than(known: str) -> str:
-        while (note := await asyncio.to_thread(backend.read_note, job, SCHEDULER_NOTE)) in ("", known):
+        while True:
+            if (note := await asyncio.to_thread(backend.read_note, job, SCHEDULER_NOTE)) not in ("", known):
+                return note
             await asyncio.sleep(FOLLOW_INTERVAL_S)
-        return note
 
     async def work(scheduler: str) -> None:
         host, port = _own_address()
