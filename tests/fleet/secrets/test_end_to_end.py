@@ -10,8 +10,10 @@ from pathlib import Path
 import psutil
 import pytest
 
+from loggos.client.admin_api import AdminClient
 from loggos.fleet.workloads import Kind, SecretRef
 from loggos.host.child import lock_holders
+from loggos.security.grants import Grant, Operation, ResourceType
 from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet, service, wait_for
 
 pytestmark = pytest.mark.process
@@ -32,11 +34,17 @@ def start_writer(fleet: RunningFleet, name: str, directory: Path, **fields: obje
     return task
 
 
+def grant_to_writers(fleet: RunningFleet, name: str) -> None:
+    names = {ResourceType.ZNODE: f"/{name}", ResourceType.FILE: f"/{name}", ResourceType.TOPIC: name}
+    grants = [Grant("role:writers", kind, prefix, Operation.ALL, True) for kind, prefix in names.items()]
+    AdminClient(fleet.api.profile.consoles, fleet.api.profile).call("grants/change", add=grants)
+
+
 @pytest.mark.parametrize("secure", [pytest.param(False, marks=pytest.mark.full), True])
 def test_a_lost_tasks_writes_are_rejected(tmp_path, secure):
     with running_fleet(1, secure=secure) as fleet, fleet.cluster.connect() as cluster:
-        for kind, name in (("znode", "/lost"), ("file", "/lost"), ("topic", "lost")) if secure else ():
-            grant(fleet, kind, name)
+        if secure:
+            grant_to_writers(fleet, "lost")
         task = start_writer(fleet, "lost", tmp_path, roles=("writers",) * secure)
         released = threading.Event()
         assert cluster.kazoo.get_children("/lost/lock", watch=lambda _: released.set())
@@ -48,21 +56,13 @@ def test_a_lost_tasks_writes_are_rejected(tmp_path, secure):
 
         _, after = outcomes(tmp_path, "after")
         assert all(f"task {task} has ended or was given up as lost" in outcome for outcome in after.values()), after
-        assert cluster.counter("/lost/count").get() == 1 and not cluster.kazoo.exists("/lost/after")
+        assert cluster.kazoo.get("/lost/count")[0] == b"1" and not cluster.kazoo.exists("/lost/after")
         assert cluster.fs.ls("/lost", detail=False) == ["/lost/before"]
         cluster.topic("lost", str).send("last")
         records = cluster.topic("lost", str).read()
         assert [next(records).value, next(records).value] == ["before", "last"]
         records.close()
         psutil.Process(agent).kill()
-
-
-def grant(fleet: RunningFleet, kind: str, name: str) -> None:
-    from loggos.client.admin_api import AdminClient
-    from loggos.security.grants import Grant, Operation, ResourceType
-
-    admin = AdminClient(fleet.api.profile.consoles, fleet.api.profile)
-    admin.call("grants/change", add=[Grant("role:writers", ResourceType[kind.upper()], name, Operation.ALL, True)])
 
 
 @pytest.mark.full
@@ -75,13 +75,13 @@ def test_a_stopped_task_writes_until_it_has_ended_and_its_lock_ends_with_it(flee
     wait_for(lambda: fleet.tasks("stopped", "ended"), "the end")
     with fleet.cluster.connect() as cluster:
         cluster.kazoo.sync("/")
-        assert cluster.kazoo.get_children("/stopped/lock") == [] if cluster.kazoo.exists("/stopped/lock") else True
+        assert not cluster.lock("/stopped/lock").contenders()
 
 
 def test_a_secret_is_a_private_file_and_changing_it_updates_its_service(fleet, tmp_path):
     assert "anyone who can read" in fleet.cli("secret", "set", "mail", input="first\n").stderr
     script = "cd $LOGGOS_SECRETS; echo $(stat -c %a mail) $(cat mail) >> $0/seen; exec sleep 600"
-    fleet.apply(service("mailer", "sh", "-c", script, str(tmp_path), secrets=(SecretRef("mail"),)))
+    fleet.apply(service("mailer", "sh", "-c", script, str(tmp_path), secrets=(SecretRef("mail"),), timing={"drain_ms": 1}))
     fleet.ready("mailer")
     fleet.call("secret.set", name="mail", value=b"second")
     wait_for(lambda: (tmp_path / "seen").read_text() == "400 first\n400 second\n", "the update")
