@@ -53,7 +53,7 @@ class Placer:
         """Return a value that changes with everything that a round depends on, or None if there is nothing to do."""
         context = self._context
         machine = context.machine
-        if not context.is_scheduler or not any(task.state is TaskState.PENDING for task in machine.tasks):
+        if not context.is_scheduler or not machine.tasks_by_state.count(TaskState.PENDING):
             return None
         terms = [(task.id, task.term) for task in machine.tasks if task.state is not TaskState.ENDED]
         return context.epoch, list(machine.nodes), list(machine.queues), terms

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from loggos.fleet.placement.view import CPU, MEMORY, NODE_LABEL, ClusterView
+from loggos.fleet.bounds import NODE_TASKS_MAX
+from loggos.fleet.placement.view import CPU, MEMORY, NODE_LABEL, SLOTS, ClusterView
 from loggos.fleet.scheduler.backfill import fitting_slots
 from loggos.fleet.scheduler.fleet import Fleet, JobState
 from loggos.fleet.scheduler.node_state import FreeResources, NodeState
@@ -142,14 +143,17 @@ class Reasons:
         for index, amount in state.shape.needs:
             if free.amounts[index] < amount:
                 name = names[index]
-                yield f"only {_amount(name, free.amounts[index])}{suffix}" if name in (CPU, MEMORY) else f"{name} is in use"
+                if name in (CPU, MEMORY):
+                    yield f"only {_amount(name, free.amounts[index])}{suffix}"
+                else:
+                    yield f"at its limit of {NODE_TASKS_MAX} tasks" if name == SLOTS else f"{name} is in use"
         gpus = free.devices.count(DEVICE_MILLI)
         if gpus < state.shape.gpus:
             yield f"only {_amount(GPU, gpus * DEVICE_MILLI)}{suffix}" if gpus else f"no GPU{suffix}"
 
 
 def _needs(state: JobState) -> str:
-    amounts = [_amount(name, amount) for name, amount in state.shape.totals]
+    amounts = [_amount(name, amount) for name, amount in state.shape.totals if name != SLOTS]
     return _join([*amounts, *(f"port {port}" for port in state.job.request.ports)]) or "no resources"
 
 

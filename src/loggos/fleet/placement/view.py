@@ -9,6 +9,7 @@ from __future__ import annotations
 from operator import attrgetter, ge
 from typing import Final, NamedTuple
 
+from loggos.fleet.bounds import NODE_TASKS_MAX
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.scheduler.scheduler import SchedulingPolicy
 from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, SoftSpread, TaskId
@@ -21,6 +22,7 @@ POLICY: Final = SchedulingPolicy(score="spread", explain=False, runners_up=1)
 NODE_LABEL: Final = "#node"  # holds a node's id, for `Task.wanted_node`
 CPU: Final = "cpu_milli"
 MEMORY: Final = "memory_mib"
+SLOTS: Final = "tasks"  # each task takes one of a node's NODE_TASKS_MAX
 # The run time of a batch task without a limit. It does end, so nodes can be reserved for a large job that waits for it. But it
 # ends after every task that started before it, so it never slips in ahead of that job.
 UNLIMITED_RUN_S: Final = 1e9
@@ -106,8 +108,9 @@ def _size(group: TaskGroup) -> tuple[int, ...]:
 def _node(name: str, node: FleetNode) -> Node:
     offer = node.offer
     labels = {**dict(offer.labels), NODE_LABEL: str(node.node)}
+    amounts = {CPU: offer.cpu_milli, MEMORY: offer.memory_mib, SLOTS: NODE_TASKS_MAX}
     is_open = node.is_live and not node.is_draining
-    return Node(name, {CPU: offer.cpu_milli, MEMORY: offer.memory_mib}, offer.gpus, labels, offer.taints, is_open)
+    return Node(name, amounts, offer.gpus, labels, offer.taints, is_open)
 
 
 def _job(name: str, group: TaskGroup, queue: str) -> Job:
@@ -116,7 +119,7 @@ def _job(name: str, group: TaskGroup, queue: str) -> Job:
     constraints = [Constraint(one.label, Match(one.test), one.values) for one in spec.constraints]
     if tasks[0].state is TaskState.PENDING and tasks[0].wanted_node:
         constraints.append(Constraint(NODE_LABEL, Match.IS, (str(tasks[0].wanted_node),)))
-    amounts = {CPU: spec.resources.cpu_milli, MEMORY: spec.resources.memory_mib}
+    amounts = {CPU: spec.resources.cpu_milli, MEMORY: spec.resources.memory_mib, SLOTS: 1}
     return Job(
         name,
         ResourceRequest(amounts, spec.resources.gpus, ports=(spec.port,) if spec.port else ()),
