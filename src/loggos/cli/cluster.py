@@ -12,9 +12,11 @@ from typer import Option
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.exit_codes import ExitCode, Situation, warn
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, choice_option
 
 FormerClusterName = Annotated[str | None, Option("--cell", hidden=True)]  # the released spelling of --cluster NAME
+
+SAMPLE_INTERVALS = ("1s", "2s", "5s", "10s", "15s", "30s", "60s")  # the values of fleet.sample_s
 
 
 def up(
@@ -34,6 +36,7 @@ def up(
     ] = None,
     secure: Annotated[bool, Option(help="Require TLS and a user, and write the administrator's profile into DIR")] = False,
     fleet: Annotated[bool, Option(help="Run services and tasks; they end with this command")] = True,
+    sample_interval: Annotated[str, choice_option(SAMPLE_INTERVALS, "Time between two samples of the history")] = "10s",
     as_json: JsonOption = False,
 ) -> None:
     """Start a cluster on this machine.
@@ -59,6 +62,7 @@ def up(
         trust=tuple(trust or ()),
         secure=secure,
         fleet=fleet,
+        sample_s=int(sample_interval.removesuffix("s")),
     )
 
     def announce(description: dict[str, Any]) -> None:

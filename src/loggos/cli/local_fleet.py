@@ -24,7 +24,7 @@ MEMORY_MIB_MIN: Final = 2048
 GRACE_MS: Final = 1_000  # from SIGTERM to SIGKILL when the cluster stops; tasks have nothing left to talk to
 
 
-def local_fleet_section(directory: Path, first_port: int, nodes: int, hidden: Sequence[Path]) -> dict[str, Any]:
+def local_fleet_section(directory: Path, first_port: int, nodes: int, hidden: Sequence[Path], sample_s: int) -> dict[str, Any]:
     """Return the [fleet] section for one of `nodes` nodes on this machine. Its runner ends when this process does."""
     machine = machine_capacity().less_reservation()
     section = replace(
@@ -35,7 +35,7 @@ def local_fleet_section(directory: Path, first_port: int, nodes: int, hidden: Se
         hidden=tuple(map(str, hidden)),
         owner_pid=os.getpid(),
     )
-    return dict(msgspec.to_builtins(section))
+    return {**msgspec.to_builtins(section), "sample_s": sample_s}
 
 
 def end_runner(config: NodeConfig, *, grace_ms: int = GRACE_MS, is_removed: bool = False) -> None:

@@ -47,6 +47,7 @@ COMMANDS: Final = (
     Command("run", _FLEET, "Run a command on the cluster, and show its output.", "loggos.cli.fleet.run:run"),
     Command("fleet", _FLEET, "Deploy, inspect and change services and tasks.", "loggos.cli.fleet:fleet_app"),
     Command("proxy", _FLEET, "Balance HTTP requests over the replicas of services.", "loggos.cli.proxy:proxy"),
+    Command("top", _FLEET, "Show what nodes, services, topics and files use.", "loggos.cli.fleet.usage:top"),
     Command("user", _SECURITY, "Manage users, and write their profiles.", "loggos.cli.users:user_app"),
     Command("grant", _SECURITY, "Allow a user or a role to use a service.", "loggos.cli.grants:grant"),
     Command("revoke", _SECURITY, "Remove grants of a user or a role.", "loggos.cli.grants:revoke"),

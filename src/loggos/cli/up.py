@@ -75,6 +75,7 @@ class UpOptions:
     trust: tuple[str, ...] = ()  # networks from which WebHDFS accepts user.name
     secure: bool = False
     fleet: bool = False
+    sample_s: int = 10  # between two samples of the fleet's history
 
 
 @dataclass(slots=True)
@@ -145,7 +146,9 @@ def node_configs(options: UpOptions, data: Path, ports: list[Ports]) -> list[Nod
         directory = str(data / f"node{number}")
         services = local_sections(own.zookeeper - ZOOKEEPER, advertised=options.advertise) if options.services else {}
         if options.fleet:
-            services["fleet"] = local_fleet_section(data / f"runner{number}", own.zookeeper - ZOOKEEPER, len(ports), private)
+            services["fleet"] = local_fleet_section(
+                data / f"runner{number}", own.zookeeper - ZOOKEEPER, len(ports), private, options.sample_s
+            )
         host = ALL_INTERFACES if options.advertise else options.host
         if options.trust:
             services["files"]["trusted"] = list(options.trust)

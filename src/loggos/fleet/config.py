@@ -40,6 +40,9 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Paths that tasks must not read besides the node's data and secrets, where Linux has Landlock."""
     owner_pid: NonNegative = 0
     """A runner that the agent starts ends its tasks and exits when this process does. `loggos up` sets it."""
+    sample_s: Literal[1, 2, 5, 10, 15, 30, 60] = 10
+    """The seconds between two samples for the history and the autoscaler. The last 1,080 samples are kept. Use one value on all
+    nodes."""
 
     def __post_init__(self) -> None:
         """Raise ValueError for settings that contradict each other or the node's own."""

@@ -86,6 +86,8 @@ def _service_problems(spec: WorkloadSpec) -> Iterator[str]:
             yield "a singleton or a service on every node cannot be scaled"
         if not 0 <= autoscale.replicas_min <= autoscale.replicas_max <= COUNT_MAX or autoscale.target <= 0:
             yield f"autoscaling needs a positive target, and a minimum and a maximum in order between 0 and {COUNT_MAX}"
+        if autoscale.down_after_ms < 0:
+            yield "the time before scaling down cannot be negative"
         if autoscale.signal is Signal.LAG and not autoscale.group:
             yield "autoscaling by lag needs a consumer group"
 

@@ -42,6 +42,7 @@ class Autoscale(Record, frozen=True):
     replicas_min: int
     replicas_max: int
     group: str = ""  # the consumer group, for Signal.LAG
+    down_after_ms: int = 0  # the count falls to the highest one that was needed within this time; 0 is five minutes
 
 
 class Code(Record, frozen=True):

@@ -122,7 +122,7 @@ class ClusterSupervisor:
         self._switches = {number: PartitionSwitch() for number in range(1, nodes + 1)}
         self._guard, base = reserve_ports(nodes)
         self._nodes = cluster = Nodes(
-            UpOptions(nodes=nodes, base_port=base, services=services, secure=secure, fleet=fleet),
+            UpOptions(nodes=nodes, base_port=base, services=services, secure=secure, fleet=fleet, sample_s=1),
             lambda line: None,
             self._run_node,
         )

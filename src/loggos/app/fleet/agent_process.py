@@ -90,8 +90,12 @@ class AgentProcess(NodeChild):
     def host_components(self, agent: Agent, components: Sequence[object]) -> list[object]:
         """Build the components that use real files, threads or sockets. `components` are the others."""
         from loggos.app.fleet.code_api import CodeApi
+        from loggos.app.fleet.history import history_components
+        from loggos.fleet.agent.endpoints import Endpoints
 
-        return [self._secret_store, CodeApi(self.code_store, self.private_directory)]
+        endpoints = next(component for component in components if isinstance(component, Endpoints))
+        history = history_components(agent, self.private_directory, endpoints.traffic, self.code_store)
+        return [*history, self._secret_store, CodeApi(self.code_store, self.private_directory)]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""

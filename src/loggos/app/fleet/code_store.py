@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import hashlib
+import io
 import logging
 import os
 import re
@@ -76,6 +77,18 @@ class StoredArchives:
         upload = AtomicUpload(self._writer, archive_path(sha256), True, {"permission": "600" if self._is_private else "644"})
         upload.add(body_of(file, size_bytes))
         upload.publish()
+
+    def add_to_series(self, path: str, content: bytes, kept: int) -> None:
+        """Store a file that is no archive, and keep only the last `kept` names in its directory."""
+        from loggos.client.files.atomic_write import AtomicUpload, body_of
+
+        folder = path.rpartition("/")[0]
+        self._writer.set("MKDIRS", folder, permission="755")
+        upload = AtomicUpload(self._writer, path, True, {"permission": "600" if self._is_private else "644"})
+        upload.add(body_of(io.BytesIO(content), len(content)))
+        upload.publish()
+        for old in sorted(other for other, _ in self._reader.listing(folder))[:-kept]:
+            self._writer.delete(old)
 
     def download(self, sha256: str, target: Path) -> None:
         """Copy an archive to a local file, which appears only if it has this digest (safety rule F11). Raises LaunchError."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from loggos.cli.fleet.changes import apply, revert, scale, stop
 from loggos.cli.fleet.inspection import logs, ls, show, why
 from loggos.cli.fleet.run import start
+from loggos.cli.fleet.usage import history
 from loggos.cli.fleet.whatif import whatif
 from loggos.cli.framework import command_group
 
@@ -18,6 +19,6 @@ def fleet() -> None:
 
 for command in (apply, scale, revert, start, stop):
     fleet_app.command(rich_help_panel="Change")(command)
-for view in (ls, show, why, logs):
+for view in (ls, show, why, logs, history):
     fleet_app.command(rich_help_panel="Inspect")(view)
 fleet_app.command(rich_help_panel="Plan")(whatif)

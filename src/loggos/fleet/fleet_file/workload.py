@@ -193,7 +193,7 @@ def _read_environment(section: Section) -> Pairs:
 
 
 def _read_autoscale(section: Section) -> Autoscale:
-    section.check_keys(("min", "max", *_SIGNALS, "group"))
+    section.check_keys(("min", "max", *_SIGNALS, "group", "down_after"))
     signals = [key for key in section.values if key in _SIGNALS]
     if len(signals) != 1:
         raise section.error("", "set exactly one of cpu, requests and lag to the amount that each replica should handle")
@@ -209,6 +209,7 @@ def _read_autoscale(section: Section) -> Autoscale:
         replicas_min=replicas_min,
         replicas_max=section.integer("max", replicas_min, COUNT_MAX, 0),
         group=section.get("group", values.parse_text, ""),
+        down_after_ms=max(section.get("down_after", parse_duration, 0), "down_after" in section),  # 0 would mean the default
     )
 
 

@@ -1,0 +1,202 @@
+"""`loggos top` and `loggos fleet history`: what the cluster uses now, and what it has used."""
+
+from __future__ import annotations
+
+import csv
+import json
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Annotated, Any, Final
+
+import typer
+
+from loggos.base.errors import InputError
+from loggos.cli.escaping import escape_controls
+from loggos.cli.exit_codes import warn
+from loggos.cli.fleet.connect import fleet_client
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.cli.tables import show
+from loggos.fleet.history.series import ALL_FILES, UNITS, Scope
+
+CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
+REFRESH_MAX_S: Final = 2  # so that a sample appears soon after it was taken
+RETRY_S: Final = 30.0  # for which the live view waits for an agent, for example while its node restarts
+TABLE_ROWS: Final = 60  # for which the default step of a table is chosen
+TABLE_STEPS_S: Final = (1, 10, 60, 300, 900, 3_600, 6 * 3_600, 86_400, 7 * 86_400)
+
+# The tables of `top`. A column shows one metric, or one as a part of another.
+COLUMNS: Final[dict[Scope, dict[str, tuple[str, ...]]]] = {
+    "node": {
+        "cpu": ("cpu", "cpu_total"),
+        "memory": ("memory", "memory_total"),
+        "disk": ("disk", "disk_total"),
+        "tasks": ("tasks",),
+        "reserved cpu": ("reserved_cpu", "offered_cpu"),
+        "reserved memory": ("reserved_memory", "offered_memory"),
+    },
+    "service": {
+        "up": ("replicas",),
+        "cpu": ("cpu",),
+        "memory": ("memory",),
+        "req/s": ("requests",),
+        "err/s": ("errors",),
+        "in flight": ("in_flight",),
+        "p50": ("latency_p50",),
+        "p99": ("latency_p99",),
+    },
+    "topic": {"in": ("bytes_in",), "out": ("bytes_out",), "records in/s": ("records_in",), "size": ("size",)},
+    "group": {"lag": ("lag",)},
+    "files": {"in": ("bytes_in",), "out": ("bytes_out",), "size": ("size",)},
+}
+
+
+def top(
+    once: Annotated[bool, typer.Option("--once", help="Print once and exit, as when the output is not a terminal")] = False,
+    live: Annotated[bool, typer.Option("--live", help="Keep printing, also into a pipe, or as one JSON line each time")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what the nodes, services, topics and files use, until Ctrl-C. CPU is in cores.
+
+    Example: loggos top --once
+    """
+    if once and live:
+        raise InputError("--once and --live contradict each other: give one of them")
+    is_screen = sys.stdout.isatty() and not as_json and not once
+    with fleet_client(cluster) as api:
+        use = api.call("history.current")
+        while True:
+            if as_json:
+                print(json.dumps(use))
+            else:
+                print(CLEAR_SCREEN if is_screen else "", end="")
+                _show_use(use)
+            sys.stdout.flush()
+            if not (live or is_screen):
+                return
+            time.sleep(min(use["sample_s"], REFRESH_MAX_S) if is_screen else use["sample_s"])
+            use = api.call("history.current", retry_s=RETRY_S)
+
+
+def _show_use(use: Mapping[str, Any]) -> None:
+    for scope, columns in COLUMNS.items():
+        things = sorted(use["values"][scope].items(), key=lambda item: (len(item[0]) if scope == "node" else 0, item[0]))
+        rows = [[name, *(_cell(scope, values, metrics) for metrics in columns.values())] for name, values in things]
+        if rows:
+            show(scope if scope == "files" else f"{scope}s", (scope, *columns), rows)
+            print()
+    for line in _missing(use):
+        print(line)
+
+
+def _cell(scope: Scope, values: Mapping[str, float], metrics: Sequence[str]) -> str:
+    if not all(metric in values for metric in metrics):
+        return "-"
+    return "/".join(format_value(values[metric], UNITS[scope][metric]) for metric in metrics)
+
+
+def _missing(result: Mapping[str, Any]) -> list[str]:
+    return [escape_controls(f"node {node} is not included: {why}") for node, why in result["missing"].items()]
+
+
+def format_value(value: float, unit: str) -> str:
+    """Return a value with about three digits. Only bytes and times carry their unit."""
+    if unit.startswith("bytes"):
+        power = min(max(int(value).bit_length() - 1, 0) // 10, 4)
+        return f"{_digits(value / 1024**power) if power else round(value)}{'BKMGT'[power]}{unit.removeprefix('bytes')}"
+    if unit == "s":
+        return f"{_digits(value * 1000)}ms" if value < 1 else f"{_digits(value)}s"
+    return _digits(value)
+
+
+def _digits(value: float) -> str:
+    return f"{round(value, 0 if value >= 100 else 1 if value >= 10 else 2):.15g}"
+
+
+def history(
+    series: Annotated[
+        str, typer.Argument(metavar="WHAT", help="A service, or node/ID, topic/NAME, group/NAME or files; * is all")
+    ],
+    metrics: Annotated[list[str] | None, typer.Argument(metavar="[METRIC]...", help="Such as cpu or latency_p99")] = None,
+    since: Annotated[str, typer.Option(metavar="DURATION", help="How far back to go")] = "1h",
+    step: Annotated[str, typer.Option(metavar="DURATION", help="The time per row; by default it suits the range")] = "",
+    as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV, with times in UTC and values in base units")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the history of a service, node, topic or consumer group, or of the files.
+
+    Example: loggos fleet history api cpu requests --since 7d
+    """
+    if as_csv and as_json:
+        raise InputError("--csv and --json contradict each other: give one of them")
+    scope, name = _parse_series(series)
+    since_s = _seconds("--since", since)
+    step_s = _seconds("--step", step) if step else 0
+    if not (step_s or as_csv or as_json):
+        step_s = next((one for one in TABLE_STEPS_S if since_s <= one * TABLE_ROWS), TABLE_STEPS_S[-1])
+    with fleet_client(cluster) as api:
+        names = [] if name == "*" else [name]
+        result = api.call("history.query", scope=scope, names=names, metrics=metrics or [], since_s=since_s, step_s=step_s)
+    if as_json:
+        print(json.dumps(result))
+        return
+    if as_csv:
+        _print_csv(result["series"])
+    else:
+        _show_history(result["series"])
+    for line in _missing(result):
+        warn(line)
+    if not result["series"]:
+        warn(escape_controls(f"there is no history of {series} in the last {since}: `loggos top` lists the names"))
+
+
+def _parse_series(text: str) -> tuple[str, str]:
+    scope, slash, name = text.partition("/")
+    if not slash:
+        return ("files", ALL_FILES) if text == "files" else ("service", text)
+    if scope not in UNITS:
+        raise InputError(f"{text!r} names nothing that has a history: write a service, node/ID, topic/NAME, group/NAME or files")
+    return scope, name
+
+
+def _seconds(option: str, text: str) -> int:
+    from loggos.fleet.fleet_file.values import parse_duration
+
+    is_days = text.endswith("d") and text[:-1].isdecimal() and len(text) <= 5  # the history is kept for longer than a year
+    try:
+        return max(int(text[:-1]) * 86_400 if is_days else parse_duration(text) // 1000, 1)
+    except InputError as error:
+        raise InputError(f"{option}: {error}") from None
+
+
+def _print_csv(series: Sequence[Mapping[str, Any]]) -> None:
+    writer = csv.writer(sys.stdout, lineterminator="\n")
+    writer.writerow(("time", "scope", "name", "metric", "unit", "mean", "max", "covered_s"))
+    for one in series:
+        about = (one["scope"], escape_controls(one["name"]), one["metric"], one["unit"])
+        for point in one["points"]:
+            when = datetime.fromtimestamp(point["time_s"], UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+            writer.writerow((when, *about, f"{point['mean']:.9g}", f"{point['max']:.9g}", round(point["covered_s"])))
+
+
+def _show_history(series: Sequence[Mapping[str, Any]]) -> None:
+    """Print a table for each name, with the mean of each metric. With up to three metrics there is space for the maxima too."""
+    for name in dict.fromkeys(one["name"] for one in series):
+        own = [one for one in series if one["name"] == name]
+        fields = ("mean", "max") if len(own) <= 3 else ("mean",)
+        cells = {
+            one["metric"] if field == "mean" else f"{one['metric']} max": {
+                point["time_s"]: format_value(point[field], one["unit"]) for point in one["points"]
+            }
+            for one in own
+            for field in fields
+        }
+        times = sorted({time_s for column in cells.values() for time_s in column})
+        rows = [
+            [time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_s)), *(column.get(time_s, "-") for column in cells.values())]
+            for time_s in times
+        ]
+        show(f"{own[0]['scope']} {name}", ("time", *cells), rows)

@@ -1,0 +1,137 @@
+"""The routes for the cluster's present and past use. Each asks all agents, and names the nodes whose share is missing."""
+
+from __future__ import annotations
+
+import asyncio
+from math import ceil
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes
+from loggos.fleet.api.rights import allows
+from loggos.fleet.history.merge import MergedHistory, Series, merge_samples, stored_metric
+from loggos.fleet.history.recorder import READ, ask_all, latest_samples
+from loggos.fleet.history.series import UNITS, Page, Scope, Selection, resolutions
+from loggos.security.grants import Operation, Principal, ResourceType
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+POINTS_MAX: Final = 100_000  # of one node in one query: about 20 MiB while it is merged
+READ_TIMEOUT_S: Final = 10.0  # for one page
+Seconds = Annotated[int, msgspec.Meta(ge=0, le=2**40)]
+
+
+class Query(Arguments, frozen=True):
+    """The arguments of "history.query". The range is from `start_s` to `end_s` in Unix time, or else the last `since_s` seconds.
+
+    Empty `names` and `metrics` select all. `step_s` is rounded up to a multiple of the finest step that is kept for the range.
+    """
+
+    scope: Scope
+    names: Annotated[tuple[str, ...], msgspec.Meta(max_length=200)] = ()
+    metrics: tuple[str, ...] = ()
+    since_s: Seconds = 3_600
+    start_s: Seconds = 0
+    end_s: Seconds = 0
+    step_s: Seconds = 0
+
+
+class History(msgspec.Struct, frozen=True):
+    """The result of "history.query": the sum over `nodes`. `missing` says for each other node why it is not included."""
+
+    start_s: int
+    end_s: int
+    step_s: int
+    sample_s: int
+    nodes: list[int]
+    missing: dict[int, str]
+    series: list[Series]
+
+
+class CurrentUse(msgspec.Struct, frozen=True):
+    """The result of "history.current": the sum of the latest samples of `nodes`, by scope, name and metric."""
+
+    time_s: int
+    sample_s: int
+    nodes: list[int]
+    missing: dict[int, str]
+    values: dict[Scope, dict[str, dict[str, float]]]
+
+
+class HistoryApi:
+    """Serves `routes`. A user sees only the services, topics and groups that the user may describe."""
+
+    def __init__(self, context: AgentContext) -> None:
+        self._context = context
+        self._querying = asyncio.Lock()  # one at a time, which bounds the agent's memory
+        self.routes: Routes = {
+            "history.current": Route(FleetRight.VIEW, Arguments, self._current),
+            "history.query": Route(FleetRight.VIEW, Query, self._query),
+        }
+
+    def _now_s(self) -> int:
+        return self._context.env.clock.wall_ms() // 1000
+
+    async def _current(self, call: Call, _: Arguments) -> CurrentUse:
+        samples, missing = await latest_samples(self._context)
+        values: dict[Scope, dict[str, dict[str, float]]] = {scope: {} for scope in UNITS}
+        for key, value in sorted(merge_samples(samples.values()).items()):
+            if _is_visible(call.principal, key.scope, key.name):
+                values[key.scope].setdefault(key.name, {})[key.metric] = value
+        return CurrentUse(self._now_s(), self._context.section.sample_s, list(samples), missing, values)
+
+    async def _query(self, call: Call, query: Query) -> History:
+        sample_s = self._context.section.sample_s
+        selection = select(query, self._now_s(), sample_s)
+        async with self._querying:
+            pages, missing = await ask_all(self._context, lambda node: self._pages(node, selection))
+            merged = MergedHistory(selection.step_s)
+            for page in (page for of_node in pages.values() for page in of_node):
+                merged.add(page)
+                await asyncio.sleep(0)  # the agent's heartbeats and leases must not wait for a long query
+            series = merged.series(list(dict.fromkeys(query.metrics or UNITS[query.scope])))
+        visible = [one for one in series if _is_visible(call.principal, one.scope, one.name)]
+        return History(selection.start_s, selection.end_s, selection.step_s, sample_s, list(pages), missing, visible)
+
+    async def _pages(self, node: int, selection: Selection) -> list[Page]:
+        pages: list[Page] = []
+        points = 0
+        while not pages or pages[-1].next_s:
+            rest = replace(selection, start_s=pages[-1].next_s) if pages else selection
+            pages.append(await self._context.ask(node, READ, rest, Page, READ_TIMEOUT_S))
+            points += sum(len(step.rows) for step in pages[-1].steps)
+            if points > POINTS_MAX:
+                raise FleetApiError(
+                    f"the history has more than {POINTS_MAX:,} such points: name fewer series, or use a longer step"
+                )
+        return pages
+
+
+def select(query: Query, now_s: int, sample_s: int) -> Selection:
+    """Return what to ask each node for a query. Raises FleetApiError."""
+    known = UNITS[query.scope]
+    for metric in query.metrics:
+        if metric not in known:
+            raise FleetApiError(f"a {query.scope} has no metric {metric[:80]!r}: use one of {', '.join(known)}")
+    settled_s = now_s - 1 - (now_s - 1) % sample_s  # all nodes have stored their samples up to here
+    end_s = min(query.end_s or now_s, settled_s)
+    start_s = query.start_s or max((query.end_s or settled_s) - query.since_s, 0)
+    if query.end_s and start_s >= query.end_s:
+        raise FleetApiError("the range ends before it starts")
+    kept = resolutions(sample_s)
+    covering = [one for one in kept if settled_s - start_s <= one.step_s * one.steps] or [kept[-1]]
+    step_s = max(ceil(query.step_s / covering[0].step_s), 1) * covering[0].step_s
+    resolution = max(position for position, one in enumerate(kept) if step_s % one.step_s == 0)
+    metrics = tuple(dict.fromkeys(map(stored_metric, query.metrics or known)))
+    return Selection(query.scope, query.names, metrics, resolution, start_s - start_s % step_s, end_s, step_s)
+
+
+def _is_visible(principal: Principal, scope: Scope, name: str) -> bool:
+    if scope == "service":
+        return allows(principal, FleetRight.VIEW, name)
+    if scope in ("topic", "group"):
+        return principal.allows(Operation.DESCRIBE, ResourceType.TOPIC if scope == "topic" else ResourceType.GROUP, name)
+    return True

@@ -1,0 +1,158 @@
+"""The component of an agent that samples its node, stores the samples, and answers other agents' questions about them.
+
+Samples are taken at multiples of the interval on the wall clock, so the nodes' samples cover the same time. All work that can
+block runs in threads. While the disk hangs, samples are not stored, but `loggos top` and the autoscaler still get them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from loggos.fleet.agent.context import AgentUnreachableError
+from loggos.fleet.history.host import read_host
+from loggos.fleet.history.sampler import Reading, Readings, Sampler
+from loggos.fleet.history.series import Page, Sample, Selection
+from loggos.fleet.history.store import HistoryError, HistoryStore
+from loggos.fleet.runner.interface import RunnerUnavailableError
+from loggos.protocols.service_watch import Traffic
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.context import AgentContext
+
+logger = logging.getLogger(__name__)
+
+FILE: Final = "history.sqlite"
+SAMPLE: Final = "history.sample"  # the names of the requests between agents
+READ: Final = "history.read"
+SOURCE_TIMEOUT_S: Final = 2.0  # for the runner and the machine's files; a source that takes longer is left out of the sample
+STALE_SAMPLES: Final = 3  # an older sample is no longer passed off as the present use
+CALLS_WAITING_MAX: Final = 16  # for the database's thread; bounds the memory while the disk hangs
+
+Result = TypeVar("Result")
+
+
+class Recorder:
+    """Samples the node into a database in `directory`.
+
+    `traffic` returns the proxies' counters, and `data` the latest reading of the data process, if there is a recent one.
+    """
+
+    def __init__(
+        self,
+        context: AgentContext,
+        directory: Path,
+        traffic: Callable[[], Mapping[str, Traffic]],
+        data: Callable[[], Reading | None],
+    ) -> None:
+        self._context = context
+        self._directory = directory
+        self._traffic = traffic
+        self._data = data
+        self._sample_s = context.section.sample_s
+        self._store = HistoryStore(directory / FILE, self._sample_s)
+        self._thread = ThreadPoolExecutor(1, "history")
+        self._calls = 0
+        self._host: asyncio.Future[Reading] | None = None
+        self._latest: tuple[float, Sample] | None = None
+        self._problem = ""
+        context.answer(SAMPLE, bool, self._answer_sample)
+        context.answer(READ, Selection, self._answer_read)
+        context.env.spawner.spawn(self._run(), "history")
+
+    async def with_store(self, work: Callable[[HistoryStore], Result]) -> Result:
+        """Run `work` in the database's thread. Raises HistoryError."""
+        if self._calls >= CALLS_WAITING_MAX:
+            raise HistoryError("its history is busy, or its disk hangs")
+        self._calls += 1
+        try:
+            return await self._context.env.loop.run_in_executor(self._thread, work, self._store)
+        finally:
+            self._calls -= 1
+
+    async def _answer_sample(self, _: bool) -> Sample:
+        if self._latest is None or self._context.env.clock.monotonic() - self._latest[0] > STALE_SAMPLES * self._sample_s:
+            raise HistoryError("its agent has no recent sample")
+        return self._latest[1]
+
+    async def _answer_read(self, selection: Selection) -> Page:
+        return await self.with_store(lambda store: store.read(selection))
+
+    async def _run(self) -> None:
+        env = self._context.env
+        sampler = Sampler(self._context.config.id, self._sample_s)
+        readings = await self._read()
+        self._latest = (readings.at_s, sampler.sample(readings))
+        while True:
+            await sleep_until_sample(self._context)
+            time_s = (round(env.clock.wall_ms() / 1000 / self._sample_s) - 1) * self._sample_s
+            readings = await self._read()
+            self._latest = (readings.at_s, sampler.sample(readings))
+            env.spawner.spawn(self._record(time_s, self._latest[1]), "history write")
+
+    async def _read(self) -> Readings:
+        context = self._context
+        node = context.config.id
+        if self._host is None or self._host.done():
+            now_s = context.env.clock.monotonic()
+            self._host = context.env.loop.run_in_executor(None, read_host, node, self._directory, now_s)
+        try:
+            async with asyncio.timeout(SOURCE_TIMEOUT_S):
+                usage = await context.runner.usage()
+        except (RunnerUnavailableError, TimeoutError):
+            usage = None
+        at_s = context.env.clock.monotonic()
+        machine = context.machine
+        held = {task.id: task for task in machine.tasks_on(node)}
+        held.update({one.task: task for one in usage or () if (task := machine.tasks.get(one.task)) and task.node == node})
+        tasks = [(task, machine.spec_of(task)) for task in held.values()]
+        row = machine.nodes.get(node)
+        readings = Readings(at_s, row.offer if row else None, tasks, usage, self._traffic(), None, self._data())
+        await asyncio.wait([self._host], timeout=SOURCE_TIMEOUT_S)
+        return readings._replace(host=self._host.result()) if self._host.done() else readings
+
+    async def _record(self, time_s: int, sample: Sample) -> None:
+        try:
+            await self.with_store(lambda store: store.add(time_s, sample))
+            problem = "the history has reached its limit of series, and leaves out further ones" if self._store.left_out else ""
+        except HistoryError as error:
+            problem = f"a sample was lost: {error}"
+        if problem and problem != self._problem:
+            logger.warning("%s", problem)
+        self._problem = problem
+
+
+async def sleep_until_sample(context: AgentContext) -> None:
+    """Sleep until the nodes next take their samples, but for at least half an interval, so that no rate is over a moment."""
+    sample_s = context.section.sample_s
+    wait_s = -context.env.clock.wall_ms() / 1000 % sample_s
+    await asyncio.sleep(wait_s if wait_s >= sample_s / 2 else wait_s + sample_s)
+
+
+async def ask_all(context: AgentContext, ask: Callable[[int], Awaitable[Result]]) -> tuple[dict[int, Result], dict[int, str]]:
+    """Call `ask` for all live nodes at once. Return the results by node, and for each other node why it is missing."""
+    results: dict[int, Result] = {}
+    missing: dict[int, str] = {}
+    own = context.config.id
+    is_live = {**{row.node: row.is_live for row in context.machine.nodes}, own: True}
+
+    async def one(node: int) -> None:
+        if not is_live[node]:
+            missing[node] = "its agent is down"
+            return
+        try:
+            results[node] = await ask(node)
+        except AgentUnreachableError as error:
+            missing[node] = str(error).removeprefix(f"node {node}: ")
+
+    await asyncio.gather(*map(one, is_live))
+    return dict(sorted(results.items())), dict(sorted(missing.items()))
+
+
+async def latest_samples(context: AgentContext) -> tuple[dict[int, Sample], dict[int, str]]:
+    """Return the latest sample of each node, and for each other node why it is missing."""
+    return await ask_all(context, lambda node: context.ask(node, SAMPLE, True, Sample))

@@ -1,0 +1,138 @@
+"""Turns readings of a node's counters into samples. Times are monotonic, so a jump of the wall clock distorts no rate."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from math import ceil
+from typing import Final, NamedTuple
+
+from loggos.fleet.history.series import TEMPORARY, Histogram, Key, Sample
+from loggos.fleet.runner.interface import Usage
+from loggos.fleet.table_rows import NodeOffer, Task, TaskState
+from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.protocols.service_watch import Traffic
+
+TRAFFIC_SPAN_MIN_S: Final = 5  # proxies report once a second, so a rate over a shorter time would count one report or two
+_MIB: Final = 1 << 20
+
+
+class Reading(NamedTuple):
+    """The gauges and counters of the machine or of the data process at `at_s`. Counters start again when `epoch` changes."""
+
+    at_s: float
+    levels: Mapping[Key, float]
+    counters: Mapping[Key, float]
+    epoch: int = 0
+    has_lag: bool = False
+
+
+class Readings(NamedTuple):
+    """Everything that an agent reads for one sample. A source that did not answer is None."""
+
+    at_s: float
+    offer: NodeOffer | None
+    tasks: Sequence[tuple[Task, WorkloadSpec]]  # those that hold resources on the node, or ended there since the last sample
+    usage: Sequence[Usage] | None
+    traffic: Mapping[str, Traffic]
+    host: Reading | None = None
+    data: Reading | None = None
+
+
+class _Rates:
+    """The rates of one source's counters."""
+
+    def __init__(self) -> None:
+        self._last: Reading | None = None
+        self._rates: dict[Key, float] = {}
+
+    def values(self, reading: Reading | None) -> dict[Key, float]:
+        """Return the gauges of a reading, and the rates since the previous one. A repeated reading keeps its rates."""
+        last = self._last
+        self._last = reading
+        if reading is None or last is None or last.epoch != reading.epoch:
+            self._rates = {}
+        elif reading.at_s > last.at_s:
+            elapsed_s = reading.at_s - last.at_s
+            counters = reading.counters.items()
+            self._rates = {key: max(count - last.counters.get(key, 0), 0) / elapsed_s for key, count in counters}
+        return {} if reading is None else {**reading.levels, **self._rates}
+
+
+class Sampler:
+    """Makes the samples of `node`, one every `sample_s`. The first has no rates."""
+
+    def __init__(self, node: int, sample_s: int) -> None:
+        self._node = str(node)
+        self._last: Readings | None = None
+        self._host = _Rates()
+        self._data = _Rates()
+        self._traffic: deque[tuple[float, Mapping[str, Traffic]]] = deque(maxlen=ceil(TRAFFIC_SPAN_MIN_S / sample_s))
+
+    def sample(self, now: Readings) -> Sample:
+        """Return the sample for the time since the previous readings."""
+        values: dict[Key, float] = defaultdict(float, self._host.values(now.host))
+        self._add_reservations(values, now)
+        serving_cpu = self._add_usage(values, now)
+        latency = self._add_traffic(values, now)
+        values.update(self._data.values(now.data))
+        self._last = now
+        return Sample(dict(values), latency, serving_cpu, now.data is not None and now.data.has_lag)
+
+    def _add_reservations(self, values: dict[Key, float], now: Readings) -> None:
+        held = [spec.resources for task, spec in now.tasks if task.state is not TaskState.ENDED]
+        own = {
+            "tasks": len(held),
+            "reserved_cpu": sum(one.cpu_milli for one in held) / 1000,
+            "reserved_memory": sum(one.memory_mib for one in held) * _MIB,
+        }
+        if now.offer is not None:
+            own.update(offered_cpu=now.offer.cpu_milli / 1000, offered_memory=now.offer.memory_mib * _MIB)
+        values.update({Key("node", self._node, metric): value for metric, value in own.items()})
+        last = self._last
+        restarts = {task.id: task.restarts for task, _ in last.tasks} if last else {}
+        for task, spec in now.tasks:
+            is_up = task.is_published if spec.kind is Kind.SERVICE else task.state is TaskState.RUNNING
+            values[_key(spec, "replicas")] += is_up
+            if last is not None and spec.kind is Kind.SERVICE:
+                values[_key(spec, "restarts")] += 60 * max(task.restarts - restarts.get(task.id, 0), 0) / (now.at_s - last.at_s)
+
+    def _add_usage(self, values: dict[Key, float], now: Readings) -> dict[int, float]:
+        """Add the tasks' memory and CPU, and return the CPU of the replicas that served throughout."""
+        if now.usage is None:
+            return {}
+        tasks = {task.id: (task, spec) for task, spec in now.tasks}
+        usage = [(one, *tasks[one.task]) for one in now.usage if one.task in tasks]
+        values[Key("node", self._node, "task_memory")] = sum(one.memory_bytes for one in now.usage)
+        for one, _, spec in usage:
+            values[_key(spec, "memory")] += one.memory_bytes
+        last = self._last
+        if last is None or last.usage is None:
+            return {}
+        before_ms = {one.task: one.cpu_ms for one in last.usage}
+        cores = {one.task: max(one.cpu_ms - before_ms.get(one.task, 0), 0) / 1000 / (now.at_s - last.at_s) for one in now.usage}
+        values[Key("node", self._node, "task_cpu")] = sum(cores.values())
+        for _, task, spec in usage:
+            values[_key(spec, "cpu")] += cores[task.id]
+        served = {(task.id, task.restarts) for task, _ in last.tasks if task.is_published and task.id in before_ms}
+        return {task.id: cores[task.id] for _, task, _ in usage if task.is_published and (task.id, task.restarts) in served}
+
+    def _add_traffic(self, values: dict[Key, float], now: Readings) -> dict[str, Histogram]:
+        """Add the rates of the proxies' counters, and return the latencies of the requests since the previous sample."""
+        latency = {}
+        for name, traffic in now.traffic.items():
+            earlier = [(at_s, counts[name]) for at_s, counts in self._traffic if name in counts]
+            if earlier:
+                span_s = now.at_s - earlier[0][0]
+                added = traffic.since(earlier[0][1])
+                values[Key("service", name, "requests")] = added.requests / span_s
+                values[Key("service", name, "errors")] = added.errors / span_s
+                values[Key("service", name, "in_flight")] = added.busy_us / 1e6 / span_s
+                if recent := traffic.since(earlier[-1][1]).latency:
+                    latency[name] = recent
+        self._traffic.append((now.at_s, now.traffic))
+        return latency
+
+
+def _key(spec: WorkloadSpec, metric: str) -> Key:
+    return Key("service", TEMPORARY if spec.is_temporary else spec.name, metric)

@@ -1,0 +1,136 @@
+"""The metrics that the history keeps, its resolutions, and the messages in which agents exchange it.
+
+A *series* is one metric of one thing, such as the CPU of the service api. It belongs to a service and not to a task, so restarts
+and updates add no series. An agent records only its own node's share of each.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+
+Scope = Literal["node", "service", "topic", "group", "files"]
+Histogram = dict[int, int]  # requests by latency bucket, as in protocols/service_watch.py
+
+TEMPORARY: Final = "(temporary)"  # stands for all workloads that are submitted once, each under another name
+ALL_FILES: Final = "all"  # the only name in the scope "files"
+LATENCY: Final = "latency"  # the stored series of histograms, from which the quantiles are computed
+QUANTILES: Final = {"latency_p50": 0.5, "latency_p99": 0.99}
+
+UNITS: Final[dict[Scope, dict[str, str]]] = {
+    "node": {
+        "cpu": "cores",  # of the whole machine, like the next five
+        "cpu_total": "cores",
+        "memory": "bytes",
+        "memory_total": "bytes",
+        "disk": "bytes",  # of the volume with the data directory
+        "disk_total": "bytes",
+        "tasks": "tasks",
+        "task_cpu": "cores",
+        "task_memory": "bytes",
+        "reserved_cpu": "cores",
+        "reserved_memory": "bytes",
+        "offered_cpu": "cores",
+        "offered_memory": "bytes",
+    },
+    "service": {
+        "cpu": "cores",
+        "memory": "bytes",
+        "replicas": "tasks",  # a service's ready replicas, or a batch workload's running tasks
+        "restarts": "1/min",
+        "requests": "1/s",  # through the proxy, like the rest
+        "errors": "1/s",
+        "in_flight": "requests",
+        **dict.fromkeys(QUANTILES, "s"),
+    },
+    "topic": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "records_in": "1/s", "records_out": "1/s", "size": "bytes"},
+    "group": {"lag": "records"},
+    "files": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "size": "bytes"},
+}
+
+
+class Key(NamedTuple):
+    """Identifies a series."""
+
+    scope: Scope
+    name: str
+    metric: str
+
+    @property
+    def is_bound_to_node(self) -> bool:
+        """Whether the value stays on a node while that is not sampled. Other values move to other nodes, or end."""
+        return self.scope == "node" or self.metric == "size"
+
+
+class Resolution(NamedTuple):
+    """A step size, and how many of the most recently written steps are kept."""
+
+    step_s: int
+    steps: int
+
+
+HOURLY: Final = 2  # its position among the resolutions
+
+
+def resolutions(sample_s: int) -> tuple[Resolution, ...]:
+    """Return the resolutions, finest first. With samples every 10 s they span 3 hours, a week and 400 days."""
+    return Resolution(sample_s, 1_080), Resolution(300, 7 * 288), Resolution(3_600, 400 * 24)
+
+
+def add_histogram(total: Histogram, more: Histogram) -> Histogram:
+    """Add the counts of `more` to `total`, and return that."""
+    for bucket, count in more.items():
+        total[bucket] = total.get(bucket, 0) + count
+    return total
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """One node's use during the last sampling interval. What could not be measured is absent.
+
+    `serving_cpu` has the cores of each replica that served for the whole interval, which leaves out the cost of starting.
+    `has_lag` says that the node's data process has reported, and that every partition has a leader.
+    """
+
+    values: dict[Key, float]
+    latency: dict[str, Histogram] = {}  # by service
+    serving_cpu: dict[int, float] = {}  # by task
+    has_lag: bool = False
+
+
+class Selection(msgspec.Struct, frozen=True):
+    """A request for one node's rows from `start_s` up to `end_s`, in steps of `step_s`. Empty `names` select all."""
+
+    scope: Scope
+    names: tuple[str, ...]
+    metrics: tuple[str, ...]
+    resolution: int
+    start_s: int
+    end_s: int
+    step_s: int
+
+
+class Row(msgspec.Struct, array_like=True):
+    """The samples of one series in one step. `total` is the integral of the value over the `seconds` for which it was sampled."""
+
+    series: int  # a position in `Page.keys`
+    seconds: float
+    total: float
+    maximum: float
+    latency: Histogram | None = None
+
+
+class Step(msgspec.Struct, array_like=True):
+    """One node's rows for the step that begins at `time_s`, during which it sampled for `seconds`."""
+
+    time_s: int
+    seconds: float
+    rows: list[Row]
+
+
+class Page(msgspec.Struct, frozen=True):
+    """The first steps of a selection. `next_s` is where the rest begins, or 0 if there is no more."""
+
+    keys: list[Key]
+    steps: list[Step]
+    next_s: int = 0

@@ -1,0 +1,71 @@
+"""From counters to samples."""
+
+from loggos.app.fleet.history import OFFLINE_PARTITIONS, SERIES, reading_of
+from loggos.files.metrics import METRICS as FILES_METRICS
+from loggos.fleet.history.host import read_host
+from loggos.fleet.history.sampler import Reading, Readings, Sampler
+from loggos.fleet.history.series import TEMPORARY, Key
+from loggos.fleet.runner.interface import Usage
+from loggos.fleet.table_rows import Task, TaskState
+from loggos.node.metrics import Metric
+from loggos.protocols.service_watch import Traffic
+from loggos.streams.metrics import METRICS as STREAMS_METRICS
+from tests.fleet.machine.world import batch, service
+
+
+def replica(task, restarts=0, spec=None):
+    spec = spec or service()
+    return Task(task, spec.name, 1, 1, TaskState.RUNNING, node=1, is_ready=True, restarts=restarts), spec
+
+
+def test_tasks_add_up_by_service_and_starting_does_not_count_as_serving():
+    sampler = Sampler(1, 10)
+    first = sampler.sample(Readings(0, None, [replica(1), replica(2)], [Usage(1, 5_000, 10), Usage(2, 0, 10)], {}))
+    assert Key("service", "api", "cpu") not in first.values
+    tasks = [replica(1), replica(2, restarts=1), replica(3), replica(4, spec=batch("run-x", is_temporary=True))]
+    usage = [Usage(1, 10_000, 10), Usage(2, 2_500, 20), Usage(3, 2_500, 30), Usage(4, 1_000, 1)]
+    sample = sampler.sample(Readings(10, None, tasks, usage, {}))
+    api = {key.metric: value for key, value in sample.values.items() if key.name == "api"}
+    assert api == {"cpu": 1.0, "memory": 60, "replicas": 3, "restarts": 6}
+    assert sample.values[Key("service", TEMPORARY, "cpu")] == 0.1
+    assert (sample.serving_cpu[1], 2 in sample.serving_cpu, 3 in sample.serving_cpu) == (0.5, False, False)
+
+
+def test_a_silent_runner_gives_no_cpu_rather_than_zero_or_a_spike():
+    sampler = Sampler(1, 10)
+    for at_s, usage in enumerate(([Usage(1, 0, 1)], None, [Usage(1, 900_000, 1)])):
+        sample = sampler.sample(Readings(10 * at_s, None, [replica(1)], usage, {}))
+        assert Key("service", "api", "cpu") not in sample.values and not sample.serving_cpu
+
+
+def test_traffic_becomes_rates_and_the_latencies_of_the_interval():
+    sampler = Sampler(1, 10)
+    sampler.sample(Readings(0, None, [], [], {"api": Traffic(100, 0, 0, {80: 100})}))
+    sample = sampler.sample(Readings(10, None, [], [], {"api": Traffic(300, 10, 25_000_000, {80: 290, 90: 10})}))
+    assert [sample.values[Key("service", "api", metric)] for metric in ("requests", "errors", "in_flight")] == [20, 1, 2.5]
+    assert sample.latency == {"api": {80: 190, 90: 10}}
+
+
+def test_a_restart_of_the_data_process_is_a_gap_and_a_repeated_report_keeps_its_rate():
+    sampler = Sampler(1, 1)
+    key = Key("topic", "orders", "records_in")
+    reports = [(0, 50, 1), (1, 60, 1), (1, 60, 1), (3, 2, 2), (4, 5, 2)]
+    readings = [Reading(at_s, {}, {key: count}, epoch) for at_s, count, epoch in reports]
+    rates = [sampler.sample(Readings(at_s, None, [], [], {}, data=data)).values.get(key) for at_s, data in enumerate(readings)]
+    assert rates == [None, 10, 10, None, 3]
+
+
+def test_the_data_process_exports_what_the_history_reads():
+    assert {*SERIES, OFFLINE_PARTITIONS} <= {spec.name for spec in (*STREAMS_METRICS, *FILES_METRICS)}
+    lag = Metric("gauge", "loggos_streams_consumer_lag_records", "", {"a,g,1": 3, "b,g,1": 4}, "topic,group")
+    reading = reading_of([lag, Metric("gauge", OFFLINE_PARTITIONS, "", {"": 1})], 0, 1)
+    assert (reading.levels, reading.has_lag) == ({Key("group", "g,1", "lag"): 7}, False)
+
+
+def test_the_machine_is_read_from_proc_where_there_is_one(tmp_path):
+    assert {key.metric for key in read_host(1, tmp_path, 0, tmp_path).levels} == {"disk", "disk_total"}
+    (tmp_path / "stat").write_text("cpu  100 0 100 5000 70 0 0 0 0 0\ncpu0 1\ncpu1 1\nintr 1\n")
+    (tmp_path / "meminfo").write_text("MemTotal: 4096 kB\nMemFree: 1 kB\nMemAvailable: 3072 kB\n")
+    reading = read_host(1, tmp_path, 0, tmp_path)
+    values = {key.metric: value for key, value in (*reading.levels.items(), *reading.counters.items())}
+    assert (values["cpu"], values["cpu_total"], values["memory"]) == (2, 2, 1 << 20)
