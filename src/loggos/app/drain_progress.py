@@ -8,6 +8,8 @@ import msgspec
 
 from loggos.files.blocks import placement
 from loggos.files.blocks.table_rows import AdminState, Block, DataNodes
+from loggos.fleet.constraints import admits
+from loggos.fleet.room import Room
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import TaskState
 from loggos.node.registrations.state_machine import Drain
@@ -128,6 +130,14 @@ class DrainSurvey:
         for task in fleet.tasks_in(TaskState.PENDING):
             if task.replaces in moving and task.reason:
                 self._block(f"task {task.workload}", f"{task.workload} has no other node: see `loggos fleet why {task.workload}`")
+        # A singleton or a batch task has no pending successor. It stays where it is until another node has room.
+        others = [each for each in fleet.nodes if each.is_live and not each.is_draining and each is not node]
+        room = Room(fleet)
+        for task in fleet.tasks_on(self._node):
+            spec = fleet.spec_of(task)
+            stops_first = task.is_active and (task.run != 0 or spec.is_exclusive)
+            if stops_first and not any(admits(each, spec) and not room.obstacle(spec, each) for each in others):
+                self._block(f"task {spec.name}", f"no other node has room for {spec.name}: add a node, or stop it")
 
     # --- partitions -------------------------------------------------------------------------------------------------------------
 
