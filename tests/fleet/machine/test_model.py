@@ -109,6 +109,7 @@ def weather(seed: int, machine: type[FleetStateMachine] = FleetStateMachine) -> 
     assert FleetPlanner(restored).plan([table.keys() for table in restored.tables], world.now_ms) == ([], None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_few_seeds(seed: int) -> None:
     weather(seed)

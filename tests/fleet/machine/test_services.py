@@ -235,6 +235,18 @@ def test_replicas_that_become_a_singleton_all_end_first() -> None:
     assert revisions(world) == [2]
 
 
+@pytest.mark.parametrize("silent_ticks", [1, 40])
+def test_no_singleton_starts_while_a_replica_without_a_lease_may_still_run(silent_ticks: int) -> None:
+    world = started()
+    world.silence(3)
+    world.run(silent_ticks)
+    world.apply(service(is_exclusive=True), ticks=40)
+    assert "task 3 may still run on the silent node 3" in world.workload().failure and revisions(world) == [1, 1, 1]
+    world.event(NodeRemoved(3))
+    world.apply(service(is_exclusive=True), ticks=8)
+    assert revisions(world) == [3]
+
+
 def test_a_task_that_is_never_adopted_is_replaced() -> None:
     world = World(1)
     world.hosts[1].adopts = False

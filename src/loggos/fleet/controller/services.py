@@ -106,7 +106,22 @@ class ServicePlanner:
                 step.recheck()  # it is better off on a draining node than on none
         self.scale_down(step, replicas.good)
         if step.workload.replicas and not replicas.good and not replicas.old:
-            self.create_replicas(step, replicas, 1)
+            if self.stray_replica(step) is None:
+                self.create_replicas(step, replicas, 1)
+            else:
+                step.recheck()
+
+    def stray_replica(self, step: Step) -> Task | None:
+        """Return a replica from before the service became a singleton that may still run on a silent node, as it has no lease."""
+        machine = step.machine
+        for task in machine.tasks_of(step.workload.name):
+            node = machine.nodes.get(task.node)
+            if node is None or node.is_live or not task.epoch or task.is_orphaned or machine.spec_of(task).is_exclusive:
+                continue
+            was_given_up = task.state is TaskState.ENDED and task.exit is not None and task.exit.cause is Cause.LOST
+            if (was_given_up and task.since_ms >= node.down_ms) or step.is_overdue(task):
+                return task
+        return None
 
     def plan_replicas(self, step: Step, replicas: Replicas) -> None:
         """Keep the wanted number of replicas, with one more while old ones are being replaced."""
@@ -247,6 +262,9 @@ class ServicePlanner:
     def rollout_failure(self, step: Step, replicas: Replicas) -> str:
         """Return why the current revision will not get ready, or "" while there is hope."""
         workload = step.workload
+        if step.spec.is_exclusive and not replicas.good and (stray := self.stray_replica(step)):
+            advice = "start or remove that node, and apply again"
+            return f"it cannot become a singleton while task {stray.id} may still run on the silent node {stray.node}: {advice}"
         ended = [task for task in step.machine.tasks_of(workload.name) if task.state is TaskState.ENDED]
         for task in ended:
             is_of_rollout = task.revision == workload.revision and task.token > workload.rollout_index
