@@ -38,15 +38,16 @@ def test_tasks_run_in_their_own_copy_with_their_requirements(fleet: RunningFleet
     assert [line.split()[0] for line in lines] == ["Locking", "Uploading"]
     script = "rm big; python -c 'import tiny, loggos'; if env | grep -E '^(PIP|UV)_'; then exit 1; fi"
     tasks = run_task(fleet, "code-copies", code, script, count=4)
-    assert [(task["exit"]["cause"], task["exit"]["code"]) for task in tasks] == [("exited", 0)] * 4, tasks
+    assert fleet.call("fleet.show", name="code-copies")["runs"][0]["state"] == "succeeded", tasks
 
 
 @pytest.mark.process
 def test_changed_or_missing_code_is_never_run(fleet: RunningFleet, tmp_path: Path) -> None:
     code = upload_folder(write_files(tmp_path, {"changed.py": ""}), fleet.api)
     LoggosFileSystem(fleet.hosts, profile=False).pipe_file(archive_path(code.archive), b"other code")
-    assert "was changed after it was submitted" in run_task(fleet, "code-changed", code, "true")[0]["exit"]["detail"]
-    assert "is missing from Loggos files" in run_task(fleet, "code-missing", Code("0" * 64), "true")[0]["exit"]["detail"]
+    for name, given, cause in ("code-changed", code, "was changed after"), ("code-missing", Code("0" * 64), "is missing from"):
+        assert run_task(fleet, name, given, "true")[0]["exit"] == "not started"
+        assert cause in str(fleet.call("fleet.why", name=name))
     with pytest.raises(AdminError, match="does not have the announced digest"):
         fleet.call("code.upload", sha256="1" * 64, size_bytes=1, data=b"x")
 
@@ -84,7 +85,7 @@ def test_only_old_and_unused_downloads_are_removed(tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_the_right_to_submit_suffices_on_a_secured_cluster(tmp_path: Path) -> None:
-    folder = write_files(tmp_path / "app", {"run.sh": "true"})
+    folder = write_files(tmp_path / "app", {"run.sh": "exit 7"})
     with running_fleet(1, secure=True) as fleet:
         fleet.cli("user", "add", "alice", cwd=tmp_path)
         profile = load_profile(tmp_path / "alice.profile")
@@ -93,7 +94,7 @@ def test_the_right_to_submit_suffices_on_a_secured_cluster(tmp_path: Path) -> No
                 upload_folder(folder, api)
             fleet.cli("grant", "alice", "fleet", "alice-", "--op", "submit")
             code = upload_folder(folder, api)
-        assert run_task(fleet, "alice-task", code, "sh run.sh")[0]["exit"]["cause"] == "exited"
+        assert "code 7" in run_task(fleet, "alice-task", code, "sh run.sh")[0]["exit"]
         fleet.cli("grant", "alice", "files", "/", "--op", "read")
         with pytest.raises(PermissionError):
             LoggosFileSystem(fleet.hosts, profile=profile).cat_file(archive_path(code.archive))

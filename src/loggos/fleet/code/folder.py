@@ -25,8 +25,8 @@ ALWAYS_IGNORED: Final = (
     ".git", ".venv", "__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache",
     ".env", ".env.*", "*.profile", "loggos-data/",  # these hold secrets
 )  # fmt: skip
-# A folder with one of these is a virtual environment, a node's data with its secrets, or a runner's directory.
-_FOREIGN_MARKS: Final = (("pyvenv.cfg",), ("identity.json", "journal"), ("runner.lock", "tasks"))
+# A folder with one of these is a virtual environment, the data of a node or of `loggos up` with its secrets, or a runner's.
+_FOREIGN_MARKS: Final = (("pyvenv.cfg",), ("identity.json", "journal"), ("node1/identity.json",), ("runner.lock", "tasks"))
 _ADVICE: Final = f"list it in {IGNORE_NAME}"
 
 

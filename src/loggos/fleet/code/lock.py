@@ -111,23 +111,26 @@ class Locker:
         command = [uv, "pip", "compile", "--universal", "--generate-hashes", "--no-header", "--no-annotate"]
         command += ["--python", sys.executable, "--python-version", self.target.python]
         command += ["--overrides", _write(scratch / "overrides.txt", ["loggos; sys_platform == 'never'"])]
-        return logical_lines(self._run([*command, *_input_options(requirements, scratch)], requirements))
+        command += ["-c", _write(scratch / "constraints.txt", requirements.constraints)]
+        # From standard input, uv takes paths as relative to the working directory.
+        return logical_lines(self._run([*command, "-"], requirements, "\n".join([*requirements.options, *requirements.packages])))
 
     def _pin_with_pip(self, requirements: Requirements, scratch: Path) -> list[str]:
         report = scratch / "report.json"
         command = [*pip_command(), "install", "--dry-run", "--ignore-installed", "--report", str(report)]
         command += ["--target", str(scratch / "unused"), *self.target.pip_options()]
-        *constraints, packages = _input_options(requirements, scratch)
-        self._run([*command, *constraints, "-r", packages], requirements)
+        command += ["-c", _write(scratch / "constraints.txt", requirements.constraints)]
+        command += ["-r", _write(scratch / "requirements.txt", [*requirements.options, *requirements.packages])]
+        self._run(command, requirements)
         return sorted(_pin_from_report(item) for item in json.loads(report.read_bytes())["install"])
 
-    def _run(self, command: Sequence[str], requirements: Requirements) -> str:
+    def _run(self, command: Sequence[str], requirements: Requirements, stdin: str = "") -> str:
         try:
             done = subprocess.run(
                 command,
                 cwd=requirements.source.parent,
                 env={**self.environment, **index_settings(self.environment), "NO_COLOR": "1"},
-                stdin=subprocess.DEVNULL,
+                input=stdin,
                 capture_output=True,
                 encoding="utf-8",
                 errors="replace",
@@ -145,16 +148,6 @@ class Locker:
 def _write(path: Path, lines: Sequence[str]) -> str:
     path.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
     return str(path)
-
-
-def _input_options(requirements: Requirements, scratch: Path) -> list[str]:
-    """Write the constraints and the requirements to files, and return the arguments that name them, the latter last."""
-    packages = _write(scratch / "requirements.txt", [*requirements.options, *requirements.packages])
-    return (
-        ["-c", _write(scratch / "constraints.txt", requirements.constraints), packages]
-        if requirements.constraints
-        else [packages]
-    )
 
 
 def _file_digest(path: Path) -> str:

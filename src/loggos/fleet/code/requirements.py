@@ -31,7 +31,6 @@ class Requirements:
     packages: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
     constraints: tuple[str, ...] = ()
-    has_loggos: bool = False  # it was required, and has been left out
 
 
 def read_requirements(folder: Path) -> Requirements:
@@ -52,7 +51,6 @@ def read_requirements(folder: Path) -> Requirements:
         packages=tuple(line for line, is_constraint in kept if not is_constraint and not line.startswith("-")),
         options=tuple(line for line, _ in kept if line.startswith("-")),
         constraints=tuple(line for line, is_constraint in kept if is_constraint and not line.startswith("-")),
-        has_loggos=len(kept) < len(found),
     )
 
 

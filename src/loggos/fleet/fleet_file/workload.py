@@ -7,13 +7,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.limits import FLEET_DEVICES_PER_NODE_MAX
+from loggos.fleet.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_memory, parse_name, parse_word
 from loggos.fleet.workloads import PROXY, READY_TCP, Autoscale, Kind, Pairs, Resources, SecretRef, Signal, Timing, WorkloadSpec
 
-COUNT_MAX: Final = 2_000  # tasks of one workload: the size at which the cost of a scheduling round was measured
 RETRIES_MAX: Final = 100  # a task that needs more is a service
 PRIORITY_MAX: Final = 1_000_000
 PROCESSES_MAX: Final = 1 << 22  # the most process ids that Linux has
@@ -162,7 +161,7 @@ def _read_resources(section: Section) -> Resources:
         memory_mib=section.get("memory", parse_memory, default.memory_mib),
         processes_max=section.integer("processes", 1, PROCESSES_MAX, default.processes_max),
         cpu_limit_milli=limit_milli,
-        gpus=section.integer("gpus", 0, FLEET_DEVICES_PER_NODE_MAX, 0),
+        gpus=section.integer("gpus", 0, GPUS_MAX, 0),
     )
 
 
