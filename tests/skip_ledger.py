@@ -125,6 +125,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-go-client": lambda: not has_go_client(),
     "no-go-kafka": lambda: not has_go_kafka_clients(),
     "no-c-client": lambda: not has_c_client(),
+    "no-kubernetes": lambda: not all(map(shutil.which, ("etcd", "kube-apiserver", "kubectl"))),
     "no-haproxy": lambda: shutil.which("haproxy") is None,
     "no-mount": lambda: not may_mount(),
     "no-pid-namespace": lambda: not may_make_pid_namespace(),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from loggos.cli.fleet.changes import apply, revert, scale, stop
+from loggos.cli.fleet.export import export
 from loggos.cli.fleet.inspection import logs, ls, show, why
 from loggos.cli.fleet.run import start
 from loggos.cli.fleet.usage import history
@@ -22,3 +23,4 @@ for command in (apply, scale, revert, start, stop):
 for view in (ls, show, why, logs, history):
     fleet_app.command(rich_help_panel="Inspect")(view)
 fleet_app.command(rich_help_panel="Plan")(whatif)
+fleet_app.command(rich_help_panel="Plan")(export)

@@ -1,0 +1,110 @@
+"""Puts together the files that `loggos fleet export` writes. No cluster is contacted, so no secret's value can be among them."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.fleet.export.dialect import object_name, workload_name
+from loggos.fleet.export.differences import Difference, differences
+from loggos.fleet.export.dockerfile import dockerfile, dockerignore
+from loggos.fleet.export.manifests import manifests
+from loggos.fleet.export.pods import pod_template
+from loggos.fleet.export.yaml_text import to_yaml
+from loggos.fleet.fleet_file.reader import FleetFile, Source
+from loggos.fleet.fleet_file.values import shown
+from loggos.fleet.workloads import PROXY
+from loggos.lib.tabular.text import describe_error
+
+MANIFESTS_NAME: Final = "kubernetes.yaml"
+GUIDE_NAME: Final = "KUBERNETES.md"
+WHEEL_FOLDER: Final = "FOLDER_WITH_LOGGOS_WHEEL"  # for the user to fill in
+_IMAGE: Final = re.compile(r"((?:[a-z0-9.-]+(?::\d+)?/)?[a-z0-9][a-z0-9._/-]*)(:\w[\w.-]{0,127})?", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class Bundle:
+    """The texts of the files for `folder` by name, the commands that deploy them, and what does not carry over."""
+
+    folder: Path
+    files: dict[str, str]
+    commands: list[str]
+    differences: list[Difference]
+
+    def write(self, *, may_overwrite: bool = False) -> None:
+        """Write the files. Raises InputError, and writes nothing, if one would replace another text without permission."""
+        contents = {self.folder / name: text.encode(errors="backslashreplace") for name, text in self.files.items()}
+        try:
+            for path, content in contents.items():
+                if not may_overwrite and path.exists() and path.read_bytes() != content:
+                    raise InputError(f"{path} exists: export to another folder, or add --force to replace it")
+            self.folder.mkdir(parents=True, exist_ok=True)
+            for path, content in contents.items():
+                path.write_bytes(content)
+        except OSError as error:
+            raise InputError(f"{error.filename} cannot be written: {describe_error(error)}; name another folder") from error
+
+
+def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
+    """Translate a fleet file into the files for `folder`. Raises InputError.
+
+    `image` names the image of the first workload. A workload with another source adds its own name to it.
+    """
+    named = _IMAGE.fullmatch(image or object_name(file.path.resolve().parent.name.lower()))
+    if named is None:
+        raise InputError(f"{shown(image)} is not the name of an image: write it like registry.example.org/shop:1")
+    has_tls = any(spec.name == PROXY and spec.secrets for spec in file.specs)
+    files: dict[str, str] = {}
+    commands: list[str] = []
+    images: dict[Source, str] = {}
+    documents: list[str] = []
+    for spec in (spec for spec in file.specs if spec.name != PROXY):
+        source = file.sources[spec.name]
+        if source not in images:
+            images[source] = f"{named[1]}{f'-{workload_name(spec)}' if images else ''}{named[2] or ':1'}"
+            name = f"Dockerfile.{workload_name(spec)}" if files else "Dockerfile"
+            try:
+                files |= {} if source.image else _build_files(source.folder, name, folder)
+            except InputError as error:
+                raise file.error(spec.name, "code", str(error)) from None
+            commands += _publishing(source, images[source], folder / name)
+        template = pod_template(spec, images[source], is_built=source.image is None)
+        documents += [to_yaml(each) for each in manifests(spec, template, has_tls=has_tls)]
+    if not documents:
+        raise InputError(f"{file.path} has no service and no task, so there is nothing to export")
+    commands.append(shlex.join(["kubectl", "apply", "-f", str(folder / MANIFESTS_NAME)]))
+    found = differences(file)
+    files |= {MANIFESTS_NAME: "---\n".join(documents), GUIDE_NAME: _guide(commands, found)}
+    return Bundle(folder, files, commands, found)
+
+
+def _build_files(code: Path | None, name: str, folder: Path) -> dict[str, str]:
+    """Return a Dockerfile with its ignore file. Docker reads NAME.dockerignore beside it, or .dockerignore in the context."""
+    ignored = dockerignore(code, folder.resolve())
+    return {
+        name: dockerfile(code),
+        f"{name}.dockerignore": ignored,
+        **({".dockerignore": ignored} if name == "Dockerfile" else {}),
+    }
+
+
+def _publishing(source: Source, image: str, dockerfile_path: Path) -> list[str]:
+    """Return the commands that put an image into a registry."""
+    if source.image is not None:
+        return [shlex.join(["skopeo", "copy", f"docker-archive:{os.path.relpath(source.image)}", f"docker://{image}"])]
+    context = os.path.relpath(source.folder or dockerfile_path.parent)
+    options = ["--build-context", f"loggos={WHEEL_FOLDER}", "-t", image, "-f", str(dockerfile_path)]
+    return [shlex.join(["docker", "buildx", "build", "--push", *options, context])]
+
+
+def _guide(commands: list[str], found: list[Difference]) -> str:
+    lines = ["# Running on Kubernetes", "", "These manifests need Kubernetes 1.30 or later. To deploy them:", ""]
+    lines += [f"    {line}" for command in commands for line in command.splitlines()]
+    lines += ["", "## What does not carry over", ""]
+    lines += [f"- {what}{f' ({Path(place).name})' if place else ''}" for place, what in found]
+    return "".join(f"{line}\n" for line in lines)

@@ -1,0 +1,104 @@
+"""The Kubernetes objects of one workload."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.fleet.export.dialect import Manifest, is_ingress_host, is_label_value, schedule, workload_name
+from loggos.fleet.export.pods import seconds, selector, takes_requests
+from loggos.fleet.workloads import Autoscale, Kind, Signal, WorkloadSpec
+
+REQUESTS_METRIC: Final = "http_requests_in_flight"
+LAG_METRIC: Final = "kafka_consumergroup_lag"  # as kafka_exporter calls it
+TLS_SECRET: Final = "loggos-ingress-tls"
+PULL_S: Final = 300  # A rollout's deadline must also cover the download of the image.
+_STAND_IN_SCHEDULE: Final = "0 0 1 1 *"  # of a suspended CronJob
+
+
+def manifests(spec: WorkloadSpec, template: Manifest, *, has_tls: bool) -> list[Manifest]:
+    """Return the objects that run a workload's pod template, and that expose and scale it."""
+    if spec.kind is Kind.TASK:
+        job = _job(spec, template)
+        return [_cron_job(spec, job) if spec.cron else _object("batch/v1", "Job", spec, job)]
+    objects = [_daemon_set(spec, template) if spec.is_on_every_node else _deployment(spec, template)]
+    if takes_requests(spec):
+        ports = [{"name": "main", "port": spec.port or 80, "targetPort": "main"}]
+        objects.append(_object("v1", "Service", spec, {"selector": selector(spec), "ports": ports}))
+    if routes := [route for route in spec.routes if is_ingress_host(route)]:
+        objects.append(_ingress(spec, routes, has_tls=has_tls))
+    if spec.autoscale is not None:
+        objects.append(_autoscaler(spec, spec.autoscale))
+    return objects
+
+
+def _object(api_version: str, kind: str, spec: WorkloadSpec, body: Manifest) -> Manifest:
+    metadata = {"name": workload_name(spec), "labels": selector(spec)}
+    return {"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": body}
+
+
+def _deployment(spec: WorkloadSpec, template: Manifest) -> Manifest:
+    start_before_stop = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
+    body = {
+        "replicas": None if spec.autoscale else spec.count,  # Each apply would otherwise undo the autoscaler's count.
+        "strategy": {"type": "Recreate"} if spec.is_exclusive else start_before_stop,
+        "progressDeadlineSeconds": seconds(spec.timing.start_ms) + PULL_S,
+        "selector": {"matchLabels": selector(spec)},
+        "template": template,
+    }
+    return _object("apps/v1", "Deployment", spec, body)
+
+
+def _daemon_set(spec: WorkloadSpec, template: Manifest) -> Manifest:
+    return _object("apps/v1", "DaemonSet", spec, {"selector": {"matchLabels": selector(spec)}, "template": template})
+
+
+def _ingress(spec: WorkloadSpec, routes: list[str], *, has_tls: bool) -> Manifest:
+    backend = {"service": {"name": workload_name(spec), "port": {"name": "main"}}}
+    http = {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}
+    body: Manifest = {
+        "tls": [{"hosts": [route for route in routes if route != "*"], "secretName": TLS_SECRET}] if has_tls else [],
+        "rules": [{"host": None if route == "*" else route, "http": http} for route in routes],
+    }
+    return _object("networking.k8s.io/v1", "Ingress", spec, body)
+
+
+def _autoscaler(spec: WorkloadSpec, autoscale: Autoscale) -> Manifest:
+    target = {"type": "AverageValue", "averageValue": f"{autoscale.target}{'m' * (autoscale.signal is Signal.CPU)}"}
+    group = {"matchLabels": {"consumergroup": autoscale.group if is_label_value(autoscale.group) else "unknown"}}
+    metrics = {
+        Signal.CPU: {"type": "Resource", "resource": {"name": "cpu", "target": target}},
+        Signal.REQUESTS: {"type": "Pods", "pods": {"metric": {"name": REQUESTS_METRIC}, "target": target}},
+        Signal.LAG: {"type": "External", "external": {"metric": {"name": LAG_METRIC, "selector": group}, "target": target}},
+    }
+    body = {
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": workload_name(spec)},
+        "minReplicas": autoscale.replicas_min,
+        "maxReplicas": autoscale.replicas_max,
+        "metrics": [metrics[autoscale.signal]],
+    }
+    return _object("autoscaling/v2", "HorizontalPodAutoscaler", spec, body)
+
+
+def _job(spec: WorkloadSpec, template: Manifest) -> Manifest:
+    """Return the body of a Job. As in the fleet, each task has its own retries, and an eviction uses up none of them."""
+    disrupted = {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}
+    return {
+        "completionMode": "Indexed",
+        "completions": spec.count,
+        "parallelism": spec.count,
+        "backoffLimitPerIndex": spec.retries,
+        "podFailurePolicy": {"rules": [disrupted]},
+        "template": template,
+    }
+
+
+def _cron_job(spec: WorkloadSpec, job: Manifest) -> Manifest:
+    line = schedule(spec.cron)
+    body: Manifest = {
+        "schedule": line or _STAND_IN_SCHEDULE,
+        "suspend": None if line else True,
+        "timeZone": spec.zone or "Etc/UTC",
+        "concurrencyPolicy": "Forbid" if spec.is_exclusive else "Allow",
+        "jobTemplate": {"spec": job},
+    }
+    return _object("batch/v1", "CronJob", spec, body)
