@@ -15,7 +15,9 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 from typing import NamedTuple
 
 from tests.interop import maven
@@ -56,6 +58,11 @@ def may_make_pid_namespace() -> bool:
     """May this user run a command as the first process of a PID namespace?"""
     command = ["unshare", "--pid", "--fork", "--mount-proc", "true"]
     return shutil.which("unshare") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
+def runner_harness() -> ModuleType:
+    """The module that knows what a runner may do here. It is imported only once a test has been skipped."""
+    return import_module("tests.fleet.runner.harness")
 
 
 @cache
@@ -130,6 +137,9 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-mount": lambda: not may_mount(),
     "no-pid-namespace": lambda: not may_make_pid_namespace(),
     "no-network-namespace": lambda: not may_make_networks(),
+    "no-cgroups": lambda: not runner_harness().may_use_cgroups(),
+    "no-containers": lambda: not runner_harness().may_run_containers(),
+    "no-landlock": lambda: not runner_harness().may_hide_files(),
     "no-systemd": lambda: shutil.which("systemd-analyze") is None,
     "not-root": lambda: os.geteuid() != 0,
     "not-linux": lambda: sys.platform != "linux",

@@ -9,6 +9,7 @@ import posixpath
 import tarfile
 import time
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -24,7 +25,7 @@ _PARTIAL: Final = ".partial"
 _MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
 
 
-def ensure_bundle(archive: Path, bundle: Path) -> None:
+def ensure_bundle(archive: Path, bundle: Path, sync: Callable[[], None] = os.sync) -> None:
     """Unpack `archive` as `bundle` unless that exists, and remove old bundles beside it. Raises ImageError or OSError."""
     bundle.parent.mkdir(parents=True, exist_ok=True)
     with suppress(FileNotFoundError):
@@ -38,7 +39,7 @@ def ensure_bundle(archive: Path, bundle: Path) -> None:
         _evict(bundle.parent)
         try:
             _unpack(archive, partial)
-            os.sync()  # or a power failure could leave a complete bundle of empty files
+            sync()  # or a power failure could leave a complete bundle of empty files
             partial.rename(bundle)
         except (tarfile.TarError, zlib.error, EOFError) as error:
             raise ImageError("it is not a complete tar archive: save the image again") from error

@@ -57,6 +57,18 @@ def signal_pipe(*numbers: signal.Signals) -> int:
     return reader
 
 
+def fork_with_signals_blocked() -> int:
+    """Fork. The child's signals wait until it unblocks them, so that none is taken by a handler that it has inherited."""
+    previous = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    pid = -1
+    try:
+        pid = os.fork()
+    finally:
+        if pid != 0:
+            signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+    return pid
+
+
 def close_descriptors(keep: list[int]) -> None:
     """Close all descriptors but the standard streams and `keep`."""
     for name in os.listdir("/proc/self/fd" if IS_LINUX else "/dev/fd"):

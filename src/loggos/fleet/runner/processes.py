@@ -21,6 +21,7 @@ class Process:
 
     pid: int
     parent: int
+    group: int
     started: str
     threads: int
     cpu_ms: int  # including the children that it has waited for
@@ -44,21 +45,22 @@ def read_process(pid: int) -> Process | None:
     if not values:
         return None
     cpu_ms = sum(map(int, values[11:15])) * 1000 // _TICKS_PER_S
-    return Process(pid, int(values[1]), values[19].decode(), int(values[17]), cpu_ms, int(values[21]) * _PAGE_BYTES)
+    resident_bytes = int(values[21]) * _PAGE_BYTES
+    return Process(pid, int(values[1]), int(values[2]), values[19].decode(), int(values[17]), cpu_ms, resident_bytes)
 
 
 if sys.platform != "linux":
     import subprocess
 
     def _ask_ps(selection: str) -> list[Process]:
-        command = ["/bin/ps", *selection.split(), "-o", "pid=,ppid=,rss=,time=,lstart="]
+        command = ["/bin/ps", *selection.split(), "-o", "pid=,ppid=,pgid=,rss=,time=,lstart="]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as ps:
-            rows = [line.split(None, 4) for line in ps.communicate()[0].splitlines()]
+            rows = [line.split(None, 5) for line in ps.communicate()[0].splitlines()]
         found = []
-        for pid, parent, resident_kib, cpu, started in rows:
+        for pid, parent, group, resident_kib, cpu, started in rows:
             minutes, _, seconds = cpu.partition(":")
             cpu_ms = int(minutes) * 60_000 + int(float(seconds) * 1000)
-            found.append(Process(int(pid), int(parent), started.strip(), 1, cpu_ms, int(resident_kib) << 10))
+            found.append(Process(int(pid), int(parent), int(group), started.strip(), 1, cpu_ms, int(resident_kib) << 10))
         return [process for process in found if process.pid != ps.pid]
 
 

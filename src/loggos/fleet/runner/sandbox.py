@@ -13,7 +13,7 @@ from loggos.fleet.runner import landlock
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.containers import SYSTEM_PATH, Container
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.runner.kernel import DeadMansSwitch
+from loggos.fleet.runner.kernel import DeadMansSwitch, fork_with_signals_blocked
 from loggos.fleet.runner.layout import Layout, remove_tree
 from loggos.fleet.runner.limits import yield_to_node
 
@@ -62,7 +62,7 @@ class Sandbox:
 
         If the child cannot exec, it writes the reason to the descriptor `failures` and exits.
         """
-        pid = os.fork()
+        pid = fork_with_signals_blocked()
         if pid:
             return pid
         try:

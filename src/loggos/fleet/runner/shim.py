@@ -202,8 +202,8 @@ class Shim:
         return len(data)
 
     def _on_output(self, reader: int) -> None:
-        cost_ms = self._copy_output(reader) / OUTPUT_BYTES_PER_MS
-        self._output_paid_ms = max(self._output_paid_ms, now_ms() - OUTPUT_BURST_MS) + round(cost_ms)
+        cost_ms = max(self._copy_output(reader) // OUTPUT_BYTES_PER_MS, 1)  # so that tiny writes are collected in the pipe
+        self._output_paid_ms = max(self._output_paid_ms, now_ms() - OUTPUT_BURST_MS) + cost_ms
         if self._output_paid_ms > now_ms():
             for paused in self._logs:
                 self._unwatch(paused)
@@ -320,6 +320,12 @@ class Shim:
         processes = descendants(os.getpid())
         if self._sandbox.container is not None and not run.is_preparing:
             processes = processes[HELPER_PROCESSES:] or processes  # the helpers exit after the container, if it has started
+        elif run.code is None:
+            # The group's number is certain until its leader is waited for, and its signal also reaches a child being forked.
+            processes = [process for process in processes if process.group != run.pid]
+            with suppress(OSError):
+                os.killpg(run.pid, signal.SIGTERM)
+                os.killpg(run.pid, signal.SIGCONT)
         for process in processes:
             send_signal(process, signal.SIGTERM)
             send_signal(process, signal.SIGCONT)

@@ -22,7 +22,7 @@ from typing import Final, NoReturn
 
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.interface import Ending, LastExit, Launch, RunnerStatus, TaskStatus, Usage
-from loggos.fleet.runner.kernel import close_descriptors, now_ms
+from loggos.fleet.runner.kernel import close_descriptors, fork_with_signals_blocked, now_ms
 from loggos.fleet.runner.layout import Layout, remove_tree
 from loggos.fleet.runner.limits import measure
 from loggos.fleet.runner.logs import LogBudget
@@ -191,7 +191,7 @@ class Supervisor:
         with theirs:
             task.control.setblocking(False)
             self._selector.register(task.control, selectors.EVENT_READ, partial(self._on_report, task))
-            task.shim = os.fork()
+            task.shim = fork_with_signals_blocked()
             if task.shim == 0:
                 self._become_shim(task, launch, theirs)
 

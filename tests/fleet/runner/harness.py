@@ -1,0 +1,137 @@
+"""A real runner for tests, with blocking calls, and what this machine lets it do."""
+
+import asyncio
+import itertools
+import os
+import shutil
+import subprocess
+import time
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+
+from loggos.fleet.runner import landlock
+from loggos.fleet.runner.cgroups import claim_cgroup
+from loggos.fleet.runner.client import RunnerClient, shut_down_runner
+from loggos.fleet.runner.containers import find_runc
+from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.processes import descendants, read_process
+
+DEADLINE_S = 60
+_ids = itertools.count(1)
+
+
+@cache
+def may_use_cgroups():
+    """May a runner that a test starts create cgroups? Under version 2 it would need a cgroup of its own."""
+    if not Path("/sys/fs/cgroup/memory").is_dir():
+        return False
+    cgroup = claim_cgroup(f"loggos-probe-{os.getpid()}")
+    return cgroup is not None and cgroup.remove()
+
+
+@cache
+def may_run_containers():
+    """Are runc and a static BusyBox installed, and may this user create the namespaces and mounts of a container?"""
+    busybox = shutil.which("busybox")
+    if not (find_runc() and busybox and shutil.which("unshare")):
+        return False
+    user = [] if os.geteuid() == 0 else ["--map-root-user"]
+    command = ["unshare", *user, "--pid", "--fork", "--mount-proc", "--ipc", "--uts", "true"]
+    is_static = b"ld-linux" not in Path(busybox).read_bytes()[:8192]
+    return is_static and subprocess.run(command, capture_output=True, check=False).returncode == 0
+
+
+def may_hide_files():
+    return landlock.is_available()
+
+
+def eventually(condition):
+    """Return the first true value of `condition`."""
+    give_up = time.monotonic() + DEADLINE_S
+    while not (value := condition()):
+        assert time.monotonic() < give_up, "the condition did not come true"
+        time.sleep(0.01)
+    return value
+
+
+def is_running(process):
+    """Has this very process neither ended nor become a zombie?"""
+    present = read_process(process.pid)
+    return present is not None and present.started == process.started and present.resident_bytes > 0
+
+
+class Harness:
+    def __init__(self, directory, **settings):
+        self.client = RunnerClient(directory, **{"owner_pid": os.getpid(), **settings})
+        self.layout = self.client.layout
+
+    def call(self, name, *arguments):
+        return asyncio.run(getattr(self.client, name)(*arguments))
+
+    def start(self, command, **fields):
+        """Start a shell script, or a program with its arguments, and return the task's id."""
+        words = ("sh", "-c", command) if isinstance(command, str) else tuple(command)
+        defaults = {"task": next(_ids), "cpu_milli": 100, "memory_mib": 256, "processes_max": 100, "stop_ms": 600_000}
+        launch = Launch(name="test", command=words, **defaults | fields)
+        self.call("start", launch)
+        return launch.task
+
+    def wait(self, task, condition):
+        """Return the first status of a task that meets a condition."""
+        give_up = time.monotonic() + DEADLINE_S
+        version = 0
+        while True:
+            status = self.call("status", version, 1000)
+            [found] = [each for each in status.tasks if each.task == task]
+            if condition(found):
+                return found
+            assert found.phase != "ended" and time.monotonic() < give_up, (found, self.output(task, "stderr"))
+            version = status.version
+
+    def running(self, task):
+        return self.wait(task, lambda status: status.phase == "running")
+
+    def ended(self, task):
+        return self.wait(task, lambda status: status.phase == "ended").exit
+
+    def output(self, task, stream="stdout"):
+        return self.call("read_log", task, stream, 0, 1 << 20).data.decode()
+
+    def lines(self, task, count=1):
+        """Wait until a task has printed `count` lines, and return them."""
+        eventually(lambda: self.output(task).count("\n") >= count or self.wait(task, bool).phase == "ended")
+        assert self.output(task).count("\n") >= count, (self.wait(task, bool), self.output(task, "stderr"))
+        return self.output(task).splitlines()
+
+    def printed_processes(self, task, count=1):
+        """Return the processes whose pids a task prints."""
+        return [read_process(int(line)) for line in self.lines(task, count)]
+
+    def ancestors(self, task):
+        """Return the shim and the runner of a running task."""
+        shim = read_process(read_process(self.running(task).pid).parent)
+        return shim, read_process(shim.parent)
+
+    def start_leased(self, command, **fields):
+        """Start a task that prints, with a short lease, and return it with its processes, shim and runner."""
+        for lease_ms in (700, 5_000, 30_000):  # a slow machine gets longer ones
+            deadline_ms = self.client.now_ms() + lease_ms
+            task = self.start(command, deadline_ms=deadline_ms, **fields)
+            eventually(lambda task=task: self.output(task) or self.wait(task, bool).phase == "ended")
+            first = read_process(self.wait(task, bool).pid)
+            if first and (shim := read_process(first.parent)):
+                found = (task, descendants(shim.pid), shim, read_process(shim.parent))
+                if self.client.now_ms() < deadline_ms - 200:
+                    return found
+        raise AssertionError(self.output(task, "stderr"))
+
+
+@contextmanager
+def runner_in(directory, **settings):
+    harness = Harness(directory, **settings)
+    try:
+        yield harness
+    finally:
+        shut_down_runner(directory, grace_ms=0)
+    assert harness.layout.own_log.read_text() == ""

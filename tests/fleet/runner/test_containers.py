@@ -1,0 +1,75 @@
+"""Real containers of an image that is built here."""
+
+import os
+import signal
+import sys
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from loggos.fleet.runner.processes import descendants, send_signal
+from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
+from tests.fleet.runner.harness import eventually, is_running, may_run_containers
+
+pytestmark = [pytest.mark.process, pytest.mark.skipif(not may_run_containers(), reason="cannot run containers with runc")]
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory):
+    """The fields of a launch in the image."""
+    folder = tmp_path_factory.mktemp("image")
+    script = 'id -u; pwd; echo "$A $B $HOME"; cat "$LOGGOS_SECRETS/key" index.html; ls /usr; exit 3'
+    settings = {"Entrypoint": ["sh", "-c"], "Cmd": [script], "Env": ["A=image", "B=image"], "WorkingDir": "/srv", "User": "shop"}
+    archive = write_archive(folder / "image.tar", oci_members([busybox_layer()], **settings))
+    bundle = str(folder / "cache" / "bundle")
+    return {"bundle": bundle, "prepare": (sys.executable, "-m", "loggos.fleet.images", str(archive), bundle)}
+
+
+def test_the_image_s_settings_apply(runner, image):
+    task = runner.start([], environment={"B": "task"}, files={"key": b"secret\n"}, **image)
+    last = runner.ended(task)
+    assert (last.ending, last.code) == ("exited", 3), (last, runner.output(task, "stderr"))
+    uid = "1234" if os.geteuid() == 0 else "0"
+    assert runner.lines(task) == [uid, "/srv", "image task /srv", "secret", "from the image"]
+    assert "No such file" in runner.output(task, "stderr")
+
+
+def test_a_container_serves_on_the_host_s_network_and_gets_sigterm(runner, image):
+    task = runner.start("trap 'echo bye; exit' TERM; httpd -p 127.0.0.1:$PORT && echo up; sleep 600 & wait", port=0, **image)
+    runner.lines(task)
+    with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{runner.running(task).port}/", timeout=60) as response:
+        assert response.read() == b"from the image\n"
+    processes = descendants(runner.ancestors(task)[0].pid)
+    runner.call("stop", task)
+    assert (runner.ended(task).ending, runner.lines(task)) == ("stopped", ["up", "bye"])
+    assert not any(map(is_running, processes))
+
+
+def test_a_container_s_changes_do_not_reach_the_image(runner, image):
+    runner.ended(runner.start("echo changed > new", **image))
+    assert os.listdir(f"{image['bundle']}/rootfs/srv") == ["index.html"]
+
+
+def test_a_missing_program_is_named(runner, image):
+    last = runner.ended(runner.start(["python"], restarts=True, **image))
+    assert last.ending == "not_started"
+    assert '"python": executable file not found' in last.detail
+
+
+@pytest.mark.full
+def test_a_container_has_its_task_s_memory_limit(confined, image):
+    task = confined.start("head -c 200000000 /dev/zero | tail -c 200000000 > /dev/null", memory_mib=64, **image)
+    assert confined.ended(task).ending == "out_of_memory"
+
+
+def test_the_kernel_ends_a_container_s_lease(runner, image):
+    """F6, also for a process that has left its group."""
+    runner.ended(runner.start("exit", **image))
+    task, processes, shim, process = runner.start_leased("setsid sleep 600 & echo up; exec sleep 600", bundle=image["bundle"])
+    try:
+        send_signal(process, signal.SIGSTOP)
+        send_signal(shim, signal.SIGSTOP)
+        eventually(lambda: not any(map(is_running, processes)))
+    finally:
+        send_signal(process, signal.SIGCONT)
+    assert (len(processes), runner.ended(task).ending) == (4, "lease_expired")
