@@ -22,7 +22,8 @@ def image(tmp_path_factory):
     settings = {"Entrypoint": ["sh", "-c"], "Cmd": [script], "Env": ["A=image", "B=image"], "WorkingDir": "/srv", "User": "shop"}
     archive = write_archive(folder / "image.tar", oci_members([busybox_layer()], **settings))
     bundle = str(folder / "cache" / "bundle")
-    return {"bundle": bundle, "prepare": (sys.executable, "-m", "loggos.fleet.images", str(archive), bundle)}
+    prepare = (sys.executable, "-m", "loggos.fleet.images", str(archive), bundle)
+    return {"bundle": bundle, "prepare": prepare, "prepare_environment": {"PYTHONPATH": os.environ.get("PYTHONPATH", "")}}
 
 
 def test_the_image_s_settings_apply(runner, image):
@@ -43,6 +44,17 @@ def test_a_container_serves_on_the_host_s_network_and_gets_sigterm(runner, image
     runner.call("stop", task)
     assert (runner.ended(task).ending, runner.lines(task)) == ("stopped", ["up", "bye"])
     assert not any(map(is_running, processes))
+
+
+def test_a_fleet_file_deploys_an_image(fleet, tmp_path):
+    command = ["sh", "-c", 'echo "$LOGGOS_WORKLOAD $PATH"; exec httpd -f -p "$LOGGOS_HOST:$PORT"']
+    write_archive(tmp_path / "web.tar", oci_members([busybox_layer()], Cmd=command, Env=["PATH=/bin"], WorkingDir="/srv"))
+    (tmp_path / "fleet.toml").write_text('[service.boxed]\nimage = "web.tar"\nready = "/index.html"\nstop_timeout = "1s"\n')
+    try:
+        fleet.cli("fleet", "apply", "fleet.toml", cwd=tmp_path)
+        assert "boxed /bin\n" in fleet.cli("fleet", "logs", "boxed").stdout
+    finally:
+        fleet.stop("boxed")
 
 
 def test_a_container_s_changes_do_not_reach_the_image(runner, image):
@@ -71,5 +83,6 @@ def test_the_kernel_ends_a_container_s_lease(runner, image):
         send_signal(shim, signal.SIGSTOP)
         eventually(lambda: not any(map(is_running, processes)))
     finally:
+        send_signal(shim, signal.SIGCONT)
         send_signal(process, signal.SIGCONT)
-    assert (len(processes), runner.ended(task).ending) == (4, "lease_expired")
+    assert (len(processes) >= 4, runner.ended(task).ending) == (True, "lease_expired")

@@ -101,6 +101,7 @@ class AgentProcess(NodeChild):
         """Return the steps that complete a task's launch, in order."""
         from loggos.app.fleet.code_launch import CodeStep
         from loggos.app.fleet.code_store import CodeStore
+        from loggos.app.fleet.image_launch import ImageStep
         from loggos.fleet.secrets.credentials import TaskCredentials
         from loggos.fleet.secrets.store import SecretStore
 
@@ -108,7 +109,8 @@ class AgentProcess(NodeChild):
         self._secret_store = SecretStore(agent, tls.secrets.sealing_keys if tls is not None else tuple)
         credentials = TaskCredentials(agent, tls.contexts.client_bundle if tls is not None else None)
         self.code_store = CodeStore(agent)
-        return [CodeStep(agent, self.code_store), self._secret_store.deliver, credentials.admit]
+        images = ImageStep(agent.section.directory, self.code_store)
+        return [CodeStep(agent, self.code_store), images, self._secret_store.deliver, credentials.admit]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

@@ -106,7 +106,7 @@ class StoredArchives:
             if digest.hexdigest() != sha256:
                 raise LaunchError(f"{path} was changed after it was submitted, so it is not run: delete it, and apply again")
             file.flush()
-            os.fchmod(file.fileno(), 0o640)
+            os.fchmod(file.fileno(), 0o644)  # the runner's user may share no group with the agent's; the folder is private
             os.fsync(file.fileno())
             os.link(file.name, target)
 

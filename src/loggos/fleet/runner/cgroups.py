@@ -181,6 +181,8 @@ class CgroupV1(Cgroup):
         _write(self.directories["memory"] / "memory.limit_in_bytes", launch.memory_mib << 20)
         if (with_swap := self.directories["memory"] / "memory.memsw.limit_in_bytes").exists():
             _write(with_swap, launch.memory_mib << 20)
+        else:
+            _write(self.directories["memory"] / "memory.swappiness", 0)
         if launch.cpu_limit_milli:
             _write(self.directories["cpu"] / "cpu.cfs_period_us", QUOTA_PERIOD_US)
             _write(self.directories["cpu"] / "cpu.cfs_quota_us", _quota_us(launch))

@@ -60,7 +60,7 @@ class Layout:
         return self.tasks / str(task)
 
     def secrets(self, task: int) -> Path:
-        """Return a task's $LOGGOS_SECRETS, which is the same path inside a container."""
+        """Return a task's $LOGGOS_SECRETS, which is the same path inside a container if `root` has no symbolic link."""
         return self.task(task) / "secrets"
 
     def output(self, task: int) -> Path:
