@@ -138,12 +138,11 @@ class Container:
     def _enter_namespaces(self) -> None:
         uid = os.geteuid()
         gid = os.getegid()
-        flags = _CLONE_NEWNS | _CLONE_NEWPID | (0 if self._is_root else _CLONE_NEWUSER)
+        flags = _CLONE_NEWPID | (0 if self._is_root else _CLONE_NEWUSER)
         checked(libc.unshare(flags), "create the namespaces of a container")
         if not self._is_root:
             for name, content in (("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1")):
                 Path("/proc/self", name).write_bytes(content.encode())
-        _mount("none", "/", "", _MS_ALL_PRIVATE)
 
     def _writable_root(self) -> Path | None:
         """Return an overlay on the image, or None if the file system does not support one."""
@@ -159,6 +158,8 @@ class Container:
 
     def _exec_runc(self, runc: str, process: dict[str, Any]) -> NoReturn:
         os.umask(0o022)
+        checked(libc.unshare(_CLONE_NEWNS), "create the mounts of a container")  # the keeper still needs the host's /proc
+        _mount("none", "/", "", _MS_ALL_PRIVATE)
         _mount("proc", "/proc", "proc", _MS_RESTRICTED)
         for _, _, point in cgroup_mounts():
             _mount("none", point, "", _MS_REMOUNT_READ_ONLY | _MS_RESTRICTED)

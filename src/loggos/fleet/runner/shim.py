@@ -44,6 +44,7 @@ LEASE_MARGIN_MS: Final = 50  # the shim kills this long before the kernel timer 
 OOM_CHECK_MS: Final = 250  # between two readings of the counter after a shortage of memory
 OOM_BLAME_MS: Final = 5_000  # a failure this soon after an out-of-memory kill is attributed to it
 OUTPUT_BYTES_PER_MS: Final = 4 << 10  # about 4 MB/s; a task that writes faster is made to wait (F10)
+OUTPUT_READ_MS_MIN: Final = 4  # what each read counts for at least, so that a flood of tiny writes collects in the pipe
 OUTPUT_BURST_MS: Final = 2_000  # how far a task may be ahead of that rate
 PIPE_BYTES_MAX: Final = 1 << 20  # the largest pipe that Linux grants by default
 WAIT_MS_MAX: Final = 24 * 3_600_000  # poll(2) takes 32 bits
@@ -202,7 +203,7 @@ class Shim:
         return len(data)
 
     def _on_output(self, reader: int) -> None:
-        cost_ms = max(self._copy_output(reader) // OUTPUT_BYTES_PER_MS, 1)  # so that tiny writes are collected in the pipe
+        cost_ms = max(self._copy_output(reader) // OUTPUT_BYTES_PER_MS, OUTPUT_READ_MS_MIN)
         self._output_paid_ms = max(self._output_paid_ms, now_ms() - OUTPUT_BURST_MS) + cost_ms
         if self._output_paid_ms > now_ms():
             for paused in self._logs:
