@@ -60,8 +60,8 @@ class Layout:
         return self.tasks / str(task)
 
     def secrets(self, task: int) -> Path:
-        """Return a task's $LOGGOS_SECRETS, which is the same path inside a container if `root` has no symbolic link."""
-        return self.task(task) / "secrets"
+        """Return a task's $LOGGOS_SECRETS, without symbolic links, so that the path also exists inside a container."""
+        return Layout(self.root.resolve()).task(task) / "secrets"
 
     def output(self, task: int) -> Path:
         """Return the directory of a task's output."""

@@ -49,7 +49,7 @@ class TaskCredentials:
         consoles = (context.config.console_address,) if context.config.console_address else ()
         profile = Profile(tuple(context.client_addresses()), consoles, login.user, password, self._trusted_cas())
         files = {**launch.files, PROFILE_FILE: profile.to_toml().encode()}
-        path = Layout(Path(context.section.directory).resolve()).secrets(task.id) / PROFILE_FILE
+        path = Layout(Path(context.section.directory)).secrets(task.id) / PROFILE_FILE
         return dataclasses.replace(launch, files=files, environment={"LOGGOS_PROFILE": str(path), **launch.environment})
 
     async def _commit(self, task: Task, verifier: bytes) -> None:
