@@ -31,7 +31,7 @@ AMOUNT_MAX: Final = 2**40  # of a resource or of milliseconds, so that sums stay
 GPUS_MAX: Final = 64  # of a node; each has a number in `Task.devices`
 
 BACKOFF_FIRST_MS: Final = 1_000
-BACKOFF_MAX_MS: Final = 30_000  # short enough that a repaired cause is noticed while somebody watches
+BACKOFF_MAX_MS: Final = 30_000  # so that a service is back within half a minute of a repair
 
 
 def backoff_ms(failures: int) -> int:
