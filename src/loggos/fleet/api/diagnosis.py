@@ -25,16 +25,11 @@ _FIND_PROGRAM: Final = (
     "Check the spelling in `command`. The program must be in the workload's folder, come with its requirements, or be installed "
     "on every node."
 )
-# Why a command did not start: words of the runner's or the agent's reason, the finding's kind, and the advice.
+# Why a command did not start: how the runner's or the agent's reason begins, the finding's kind, and the advice.
 _START_FAILURES: Final = (
-    (("prepar", "build"), "failed_build", "Correct the requirements or the image, then apply again."),
-    (
-        ("use port ", "no port "),
-        "port_clash",
-        "End the program that holds it, or change or remove `port`.",
-    ),
-    (("not found", "no such file", "cannot run"), "missing_program", _FIND_PROGRAM),
-    (("secret",), "missing_secret", "Set the secret with `loggos secret set`, then apply again."),
+    (("its preparation",), "failed_build", "Correct the requirements or the image, then apply again."),
+    (("cannot use port", "no port"), "port_clash", "End the program that holds it, or change or remove `port`."),
+    (("cannot run",), "missing_program", _FIND_PROGRAM),
 )
 # Why a task is pending: words of the scheduler's reason, and the advice.
 _PENDING_ADVICE: Final = (
@@ -95,6 +90,8 @@ def _of_failed_rollout(rows: WorkloadRows) -> Iterator[Finding]:
 def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
     run = rows.last_run
     final = {task.id for task in rows.last_attempts(run)} if run is not None and run.state is RunState.FAILED else set()
+    if rows.is_service and not rows.workload.is_stopped and not any(task.holds_room for task in rows.tasks):
+        final = {task.id for task in rows.tasks[-1:]}  # A service that waits to try again has only its last failure to show.
     for task in rows.tasks:
         spec = rows.spec_of(task)
         if task.state is not TaskState.ENDED:
@@ -103,7 +100,7 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
             ending = _of_ending(spec, task, task.exit)
             is_told = rows.is_service and task.revision == rows.workload.failed  # with the failed rollout
             is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_told
-            if ending is not None and (task.id in final or is_recent):
+            if ending is not None and (is_recent or (task.id in final and not is_told)):
                 yield replace(ending, is_problem=task.id in final)
             elif task.oom_kills and is_recent:
                 yield _of_killed_worker(spec, task)
@@ -164,8 +161,7 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
         case Cause.EXITED:
             return _of_exit(spec, task, exit)
         case Cause.NOT_STARTED:
-            reason = exit.detail.lower()
-            known = (each[1:] for each in _START_FAILURES if any(word in reason for word in each[0]))
+            known = (each[1:] for each in _START_FAILURES if exit.detail.startswith(each[0]))
             kind, advice = next(known, (kind, "Correct that, then apply again."))
             what = f"It could not start on node {task.node}: {exit.detail.rstrip('.')}."
         case Cause.OUT_OF_MEMORY:

@@ -161,7 +161,7 @@ class FleetApiServer:
         return known or await access.sign_in(*credentials, request.client)
 
     async def _hello(self, call: Call, _: Arguments) -> dict[str, Any]:
-        """Tell a client which other agents it can turn to, and where the token is."""
+        """Tell a client which other agents it can turn to, where the token is, and which routes this release has."""
         config = self._context.config
         peers = config.peer_addresses()
         agents = []
@@ -172,4 +172,4 @@ class FleetApiServer:
             is_reachable = self._access.is_enabled or peers.get(registration.node, ("",))[0] == config.own_address[0]
             agents += [each.at for each in registration.addresses if each.protocol == PROTOCOL and is_reachable]
         token_file = "" if self._access.is_enabled else str(self._directory / TOKEN_FILE)
-        return {"node": config.id, "agents": agents, "token_file": token_file}
+        return {"node": config.id, "agents": agents, "token_file": token_file, "routes": sorted(self.routes)}

@@ -1,0 +1,114 @@
+"""`loggos fleet` against real nodes."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from tests.fleet.cli.kit import Commands
+from tests.fleet.running import DEADLINE_S, running_fleet, wait_for
+
+pytestmark = pytest.mark.process
+
+SERVER = """command = "echo started $WORD; exec python -S -m http.server -b $LOGGOS_HOST $PORT 2>/dev/null"\nready = "tcp"\n"""
+
+
+def test_the_life_of_a_service(loggos, fleet):
+    toml = f'[service.life]\n{SERVER}env = {{WORD = "%s"}}'
+    assert "life: would be created" in loggos.apply(toml % "one", "--dry-run").out
+    assert "no service or task 'life'" in loggos("fleet", "show", "life", code=1).err
+    assert "life: ready" in loggos.apply(toml % "one").out
+    assert "life: unchanged" in loggos.apply(toml % "one").out
+    assert "updated, revision 2 (changed: env)" in loggos.apply(toml % "two").out
+    assert loggos("fleet", "logs", "life").out == f"[{fleet.ready('life')[0]['id']}] started two\n"
+
+    assert loggos("fleet", "revert", "life", "--json").json["workloads"][0]["revision"] == 1
+    assert loggos("fleet", "scale", "life", "2", "--json").json["workloads"][0]["ready"] == 2
+    assert loggos("fleet", "logs", "life", "-n", "1").out.count("started one") == 2
+    assert "life service ready 2/2 1" in loggos("fleet", "ls").text
+    shown = loggos("fleet", "show", "life").text
+    assert all(task["address"] in shown for task in fleet.ready("life", 2)) and "scaled from 1 to 2" in shown
+    assert "Nothing is wrong" in loggos("fleet", "why", "life").out
+    assert "did you mean life?" in loggos("fleet", "logs", "lfe", code=1).err
+
+    assert loggos("fleet", "stop", "life").out == "life: stopped\n" and "started one" in loggos("fleet", "logs", "life").out
+    assert loggos("fleet", "stop", "life", "--remove").out == "life: removed\n"
+    assert "life" not in [each["name"] for each in loggos("fleet", "ls", "--all", "--json").json["workloads"]]
+
+
+@pytest.mark.parametrize(
+    "kind", ["missing_program", *(pytest.param(each, marks=pytest.mark.full) for each in ("port_clash", "failed_build", "unhealthy"))]
+)
+def test_a_revision_that_fails_leaves_the_old_one_serving(loggos, fleet, tmp_path, kind):
+    loggos.apply(f"[service.{kind}]\n{SERVER}")
+    (old,) = fleet.ready(kind)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        broken, cause = {
+            "missing_program": ('command = ["no-such-program"]', "cannot run 'no-such-program'"),
+            "port_clash": (f"{SERVER}port = {taken.getsockname()[1]}", "Address already in use"),
+            "failed_build": (f'{SERVER}code = "broken"', "preparation failed"),
+            "unhealthy": (SERVER.replace('"tcp"', '"/absent"') + 'start_timeout = "5s"', "Its health check fails"),
+        }[kind]
+        (tmp_path / "broken").mkdir()
+        (tmp_path / "broken" / "app.py").write_text("")
+        result = loggos.apply(f"[service.{kind}]\n{broken}", code=1)
+    assert cause in result.text and "stays at revision 1" in result.err
+    assert kind in [each["kind"] for each in loggos("fleet", "why", kind, "--json").json["workloads"][0]["findings"]]
+    assert cause in loggos("fleet", "why").text
+    assert [(task["id"], task["pid"]) for task in fleet.ready(kind)] == [(old["id"], old["pid"])]
+    socket.create_connection(("127.0.0.1", int(old["address"].rpartition(":")[2])), DEADLINE_S).close()
+    loggos("fleet", "stop", "--remove", kind)
+
+
+def test_a_file_with_an_impossible_resource_names_its_line_and_changes_nothing(loggos):
+    result = loggos.apply('[task.possible]\ncommand = "true"\n[service.huge]\ncommand = "true"\nmemory = "15TiB"', code=2)
+    assert f"{loggos.file}:5: service.huge.memory: no node can hold" in result.err
+    loggos("fleet", "show", "possible", code=1)
+
+
+def test_a_timeout_says_what_is_pending_and_a_failed_task_shows_its_last_lines(loggos):
+    result = loggos.apply('[service.waiting]\ncommand = "true"\nconstraints = ["disk exists"]', "--timeout", "100ms", code=1)
+    assert "waiting is still rolling" in result.err
+    result = loggos.apply('[task.migrate]\ncommand = "printf \'no table\\\\033[2J\' >&2; exit 4"', code=1)
+    assert "exit code 4" in result.text and "| no table\\x1b[2J" in result.out and "\x1b" not in result.out
+    assert loggos("fleet", "logs", "migrate").err == "no table\\x1b[2J"
+    loggos("fleet", "stop", "--remove", "waiting", "migrate")
+
+
+def test_a_schedule_can_be_run_now(loggos):
+    loggos.apply('[task.yearly]\ncommand = "echo counted; exit 5"\ncron = "0 0 1 1 *"')
+    assert "Its next run is at" in loggos("fleet", "why", "yearly").out
+    assert loggos("fleet", "start", "yearly", code=5).out == "counted\n"
+    assert [run["exit_code"] for run in loggos("fleet", "show", "yearly", "--json").json["runs"]] == [5]
+    loggos("fleet", "stop", "--remove", "yearly")
+
+
+@pytest.mark.full
+def test_following_logs_includes_later_tasks_and_ends_with_the_service(loggos, fleet):
+    toml = f'[service.followed]\n{SERVER}env = {{WORD = "%s"}}'
+    loggos.apply(toml % "first")
+    command = [sys.executable, "-m", "loggos", "fleet", "logs", "followed", "-f"]
+    with subprocess.Popen(command, env=fleet.environment, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout.readline().endswith("started first\n")
+        loggos.apply(toml % "second")
+        loggos("fleet", "stop", "followed")
+        assert process.communicate(timeout=DEADLINE_S)[0].endswith("started second\n") and process.returncode == 0
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("secure", [False, True])
+def test_a_route_brings_the_proxy_and_reads_outlast_the_quorum(capfd, tmp_path, secure):
+    with running_fleet(3, secure=secure) as fleet:
+        loggos = Commands(fleet, capfd, tmp_path)
+        options = ("--profile", fleet.cluster.profile) if secure else ()
+        assert "proxy: created" in loggos.apply(f'[service.web]\n{SERVER}route = "web.test"\nevery_node = true', *options).out
+        assert len(fleet.ready("proxy", 3)) == len(fleet.ready("web", 3)) == 3
+
+        fleet.cluster.faults.kill(1)
+        wait_for(lambda: "The agent of node 1 does not respond" in loggos("fleet", "why", "web", *options, code=None).text)
+        fleet.cluster.faults.kill(2)
+        assert "web service" in wait_for(lambda: "out of date" in (said := loggos("fleet", "ls", *options, code=None).text) and said)
+        result = loggos("fleet", "logs", "web", *options)
+        assert result.out.count("started") == 1 and "node 2 does not respond" in result.err
+        assert "no leader" in loggos("fleet", "stop", "web", *options, code=3).err
