@@ -121,12 +121,21 @@ def test_missed_and_skipped_runs_are_listed():
     runs = (Run(1, "api", 1, RunState.SUCCEEDED), Run(2, "api", 1, RunState.SKIPPED, NOW_MS))
     missed = Change(1, "api", NOW_MS, "missed 4 of its runs before run 1")
     schedule = rows(spec=replace(BATCH, cron="* * * * *"), runs=runs, changes=(missed,))
-    assert status_of(schedule, NOW_MS).state == "scheduled" and said(schedule) == [("skipped_runs", False), ("missed_runs", False)]
+    assert status_of(schedule, NOW_MS).state == "scheduled" and said(schedule) == [
+        ("skipped_runs", False),
+        ("missed_runs", False),
+    ]
 
 
 @pytest.mark.parametrize(
     ("cause", "code", "expected"),
-    [(Cause.EXITED, 3, 3), (Cause.EXITED, -9, 137), (Cause.OUT_OF_MEMORY, 1, 137), (Cause.TIMED_OUT, -15, 124), (Cause.LOST, 0, 1)],
+    [
+        (Cause.EXITED, 3, 3),
+        (Cause.EXITED, -9, 137),
+        (Cause.OUT_OF_MEMORY, 1, 137),
+        (Cause.TIMED_OUT, -15, 124),
+        (Cause.LOST, 0, 1),
+    ],
 )
 def test_a_failed_run_has_the_exit_code_of_its_last_attempt(cause, code, expected):
     tasks = ended(Cause.EXITED, 9, id=5, run=1), ended(Cause.STOPPED, id=6, run=1, number=1), ended(cause, code, run=1)
@@ -135,7 +144,9 @@ def test_a_failed_run_has_the_exit_code_of_its_last_attempt(cause, code, expecte
 
 def test_resources_must_fit_on_one_node_which_may_be_down():
     def keys(**amounts):
-        return [each.key for each in impossible_resources([replace(SERVICE, resources=replace(SERVICE.resources, **amounts))], NODES)]
+        return [
+            each.key for each in impossible_resources([replace(SERVICE, resources=replace(SERVICE.resources, **amounts))], NODES)
+        ]
 
     assert keys(memory_mib=8192) == keys(cpu_milli=4000) == []
     assert (keys(cpu_milli=4001), keys(cpu_milli=2000, memory_mib=2048), keys(gpus=1)) == (["cpu"], ["memory"], ["gpus"])

@@ -25,7 +25,12 @@ ROUTE_RIGHTS = {
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload",
 }
-ADMITTED = {"user": {"user", "view", "logs", "submit"}, "view": {"view", "logs", "submit"}, "logs": {"logs"}, "submit": {"submit"}}
+ADMITTED = {
+    "user": {"user", "view", "logs", "submit"},
+    "view": {"view", "logs", "submit"},
+    "logs": {"logs"},
+    "submit": {"submit"},
+}
 INVALID = b'{"invalid, so that an admitted call does nothing": 1}'
 
 

@@ -38,7 +38,8 @@ def test_the_life_of_a_service(loggos, fleet):
 
 
 @pytest.mark.parametrize(
-    "kind", ["missing_program", *(pytest.param(each, marks=pytest.mark.full) for each in ("port_clash", "failed_build", "unhealthy"))]
+    "kind",
+    ["missing_program", *(pytest.param(each, marks=pytest.mark.full) for each in ("port_clash", "failed_build", "unhealthy"))],
 )
 def test_a_revision_that_fails_leaves_the_old_one_serving(loggos, fleet, tmp_path, kind):
     loggos.apply(f"[service.{kind}]\n{SERVER}")
@@ -70,7 +71,7 @@ def test_a_file_with_an_impossible_resource_names_its_line_and_changes_nothing(l
 def test_a_timeout_says_what_is_pending_and_a_failed_task_shows_its_last_lines(loggos):
     result = loggos.apply('[service.waiting]\ncommand = "true"\nconstraints = ["disk exists"]', "--timeout", "100ms", code=1)
     assert "waiting is still rolling" in result.err
-    result = loggos.apply('[task.migrate]\ncommand = "printf \'no table\\\\033[2J\' >&2; exit 4"', code=1)
+    result = loggos.apply("[task.migrate]\ncommand = \"printf 'no table\\\\033[2J' >&2; exit 4\"", code=1)
     assert "exit code 4" in result.text and "| no table\\x1b[2J" in result.out and "\x1b" not in result.out
     assert loggos("fleet", "logs", "migrate").err == "no table\\x1b[2J"
     loggos("fleet", "stop", "--remove", "waiting", "migrate")
@@ -108,7 +109,9 @@ def test_a_route_brings_the_proxy_and_reads_outlast_the_quorum(capfd, tmp_path, 
         fleet.cluster.faults.kill(1)
         wait_for(lambda: "The agent of node 1 does not respond" in loggos("fleet", "why", "web", *options, code=None).text)
         fleet.cluster.faults.kill(2)
-        assert "web service" in wait_for(lambda: "out of date" in (said := loggos("fleet", "ls", *options, code=None).text) and said)
+        assert "web service" in wait_for(
+            lambda: "out of date" in (said := loggos("fleet", "ls", *options, code=None).text) and said
+        )
         result = loggos("fleet", "logs", "web", *options)
         assert result.out.count("started") == 1 and "node 2 does not respond" in result.err
         assert "no leader" in loggos("fleet", "stop", "web", *options, code=3).err

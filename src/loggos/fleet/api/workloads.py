@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
+from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.admission import impossible_resources, require_rights
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes, WaitMs
 from loggos.fleet.api.proposals import commit
 from loggos.fleet.api.rights import allows, require
 from loggos.fleet.api.status import details_of, status_of
-from loggos.fleet.api.views import Applied, Details, Listing, Submission
+from loggos.fleet.api.views import Applied, Details, Listing, Refusal, Submission
 from loggos.fleet.api.workload_rows import find_rows, rows_of
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.workload import default_proxy
@@ -103,7 +104,8 @@ class WorkloadApi:
     async def _show(self, call: Call, arguments: Named) -> Details:
         rows = find_rows(self._context.machine, call, arguments.name)
         wall_ms = self._context.env.clock.wall_ms()
-        return details_of(rows, wall_ms, is_current=call.is_current)
+        due_ms = next_due(rows.spec.cron, rows.spec.zone, wall_ms) if rows.spec.cron and not rows.workload.is_stopped else 0
+        return details_of(rows, wall_ms, next_due_wall_ms=due_ms or 0, is_current=call.is_current)
 
     # --- submitting ----------------------------------------------------------------------------------------------------------
 
@@ -116,6 +118,9 @@ class WorkloadApi:
                 require(access, call, FleetRight.SUBMIT, queue.name)
         command = Apply((*arguments.specs, *self._missing_proxy(arguments.specs)), arguments.queues, call.principal.name)
         refusals = impossible_resources(arguments.specs, list(machine.nodes))
+        for spec in arguments.specs:
+            if spec.cron and (problem := check_cron(spec.cron, spec.zone)):
+                refusals.append(Refusal(spec.name, "cron", problem))
         if refusals:
             return Submission(refusals=tuple(refusals))
         applied = [self._predict(spec) for spec in machine.checked_specs(command)]
