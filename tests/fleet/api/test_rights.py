@@ -47,7 +47,7 @@ def status_of(fleet, route, credentials):
         return post(connection, route, INVALID, credentials, 90)[0]
 
 
-# --- without users ---------------------------------------------------------------------------------------------------------------
+# --- without users --------------------------------------------------------------------------------------------------------------
 
 
 def test_without_users_submitting_and_logs_need_the_token(fleet):
@@ -82,7 +82,7 @@ def test_a_connection_serves_many_calls_and_survives_errors_of_admitted_ones(fle
             assert post(connection, route, json.dumps(body).encode(), "", 90)[0] == status and connection.sock is first
 
 
-# --- with users ------------------------------------------------------------------------------------------------------------------
+# --- with users -----------------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -147,5 +147,5 @@ def test_a_revoked_grant_ends_on_an_open_connection_and_all_is_audited(secured):
         assert secured.call("fleet.show", name="leavers")["revisions"][0]["user"] == "leaver"
         secured.cli("revoke", "leaver", "fleet", "*")
         refusal(api, "fleet.stop", name="leavers")
-    logs = lambda: "".join(path.read_text() for path in Path(secured.cluster.nodes[0]["data"]).glob("agent*.log"))
+    logs = lambda: "".join(path.read_text() for path in Path(secured.cluster.nodes[0]["data"]).glob("*.log"))
     wait_for(lambda: any("fleet apply" in line and "leaver" in line for line in logs().splitlines()), "the audit line")

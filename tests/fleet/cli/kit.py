@@ -11,7 +11,6 @@ import pytest
 
 from loggos.base.errors import LoggosError
 from loggos.cli.exit_codes import situation_of, warn
-from loggos.cli.framework import run_command
 from loggos.cli.main import build_app
 from tests.fleet.running import RunningFleet
 
@@ -47,7 +46,9 @@ class Commands:
         app = build_app((), words)
         self._capture.readouterr()
         try:
-            exit_code = run_command(app, words, "loggos")
+            app(words, prog_name="loggos")
+        except SystemExit as end:
+            exit_code = int(end.code or 0)
         except LoggosError as error:
             warn(str(error))
             exit_code = situation_of(error).exit_code
