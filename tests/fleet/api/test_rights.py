@@ -147,5 +147,5 @@ def test_a_revoked_grant_ends_on_an_open_connection_and_all_is_audited(secured):
         assert secured.call("fleet.show", name="leavers")["revisions"][0]["user"] == "leaver"
         secured.cli("revoke", "leaver", "fleet", "*")
         refusal(api, "fleet.stop", name="leavers")
-    logs = lambda: "".join(path.read_text() for path in Path(secured.cluster.nodes[0]["data"]).glob("*.log"))
+    logs = lambda: "".join(path.read_text() for path in Path(secured.cluster.nodes[0]["data"]).rglob("process.log"))
     wait_for(lambda: any("fleet apply" in line and "leaver" in line for line in logs().splitlines()), "the audit line")

@@ -3,6 +3,7 @@
 import socket
 import subprocess
 import sys
+import zipfile
 
 import pytest
 
@@ -12,6 +13,17 @@ from tests.fleet.running import DEADLINE_S, running_fleet, wait_for
 pytestmark = pytest.mark.process
 
 SERVER = """command = "echo started $WORD; exec python -S -m http.server -b $LOGGOS_HOST $PORT 2>/dev/null"\nready = "tcp"\n"""
+
+
+def write_broken_project(folder):
+    """Its one requirement can be locked, but not installed. No index is asked."""
+    folder.mkdir()
+    (folder / "requirements.txt").write_text("--no-index\n./broken-1-py3-none-any.whl\n")
+    with zipfile.ZipFile(folder / "broken-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("broken-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: broken\nVersion: 1\n")
+        wheel.writestr("broken-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("broken-1.dist-info/RECORD", "")
+        wheel.writestr("broken-1.data/nowhere/file", "")
 
 
 def test_the_life_of_a_service(loggos, fleet):
@@ -51,8 +63,7 @@ def test_a_revision_that_fails_leaves_the_old_one_serving(loggos, fleet, tmp_pat
             "failed_build": (f'{SERVER}code = "broken"', "preparation failed"),
             "unhealthy": (SERVER.replace('"tcp"', '"/absent"') + 'start_timeout = "5s"', "Its health check fails"),
         }[kind]
-        (tmp_path / "broken").mkdir()
-        (tmp_path / "broken" / "app.py").write_text("")
+        write_broken_project(tmp_path / "broken")
         result = loggos.apply(f"[service.{kind}]\n{broken}", code=1)
     assert cause in result.text and "stays at revision 1" in result.err
     assert kind in [each["kind"] for each in loggos("fleet", "why", kind, "--json").json["workloads"][0]["findings"]]

@@ -1,0 +1,64 @@
+"""An agent whose copy of the users is behind checks rights only after it has caught up, and without a quorum it only reads."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from loggos.fleet.api.calls import Arguments, FleetRight, Route
+from loggos.fleet.api.server import FleetApiServer
+from loggos.node.http_server import JSON, HttpRequest
+from loggos.security.access import AccessControl, Client
+from loggos.security.basic_auth import format_basic
+from loggos.security.grants import Grant, Operation, Principal, ResourceType
+
+
+class LaggingNode(AccessControl):
+    """Access control and log in one. Alice may do everything until `revoke` is called."""
+
+    def __init__(self, leader, barrier):
+        super().__init__()
+        self.is_enabled = True
+        self.leader = leader
+        self._barrier = barrier
+        self._grants = (Grant("user:alice", ResourceType.FLEET, "*", Operation.ALL),)
+
+    def revoke(self):
+        self._grants = ()
+
+    def verify(self, user, secret, client):
+        return Principal(user, grants=self._grants)
+
+    def read_barrier(self, done):
+        if self._barrier == "brings a revocation":
+            self.revoke()
+        done(None if self._barrier == "times out" else 1)
+
+
+def respond(node, right, meanwhile=lambda: None):
+    async def handler(call, _):
+        meanwhile()
+        return call.is_current
+
+    security = SimpleNamespace(names=(), secrets="")
+    config = SimpleNamespace(http_names=(), host="localhost", security=security, peer_addresses=dict)
+    context = SimpleNamespace(config=config, env=SimpleNamespace(spawner=None), access=node, log=node)
+    server = FleetApiServer(context, {"route": Route(right, Arguments, handler)}, Path())
+    request = HttpRequest("/api/v1/route", "", "POST", format_basic("alice", "secret"), JSON, b"{}", Client("fleet", "::1"))
+    response = asyncio.run(server.respond(request, None, lambda: None))
+    return msgspec.json.decode(response.body) if response.status == 200 else response.status
+
+
+@pytest.mark.parametrize("right", [FleetRight.VIEW, FleetRight.LOGS, FleetRight.SUBMIT])
+def test_rights_are_those_of_the_leader(right):
+    assert respond(LaggingNode(2, "brings nothing"), right) is True
+    assert respond(LaggingNode(2, "brings a revocation"), right) == 403
+    assert respond(LaggingNode(2, "times out"), right) == 503
+    assert respond(LaggingNode(0, "times out"), right) == (503 if right is FleetRight.SUBMIT else False)
+
+
+def test_a_long_poll_returns_nothing_after_a_revocation():
+    node = LaggingNode(2, "brings nothing")
+    assert respond(node, FleetRight.LOGS, node.revoke) == 403
