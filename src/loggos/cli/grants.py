@@ -158,8 +158,8 @@ def grant(
     """Allow a user or a role to use a service.
 
     `streams` stands for the topics, consumer groups and transactional ids with the prefix. The grant also applies to clients
-    that are connected. `fleet` stands for the services, tasks, queues and secrets with the prefix; whoever may submit them
-    can run any code on the nodes.
+    that are connected. `fleet` stands for the services, tasks, queues and secrets with the prefix. A user who may submit
+    them can run any code on the nodes.
 
     Example: loggos grant alice streams orders
 

@@ -172,6 +172,7 @@ class Task(Record, frozen=True):
     stop_reason: str = ""  # why the fleet is stopping it, or ""
     is_evicted: bool = False
     is_orphaned: bool = False  # its node was removed or replaced, so no agent may adopt it
+    exit_before_stop: Exit | None = None  # if it was stopped while not ready; with `health`, this still says why
 
     @property
     def holds_room(self) -> bool:

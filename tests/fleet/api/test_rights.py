@@ -21,7 +21,7 @@ pytestmark = pytest.mark.process
 # The right that each route needs, stated independently of the server's tables.
 ROUTE_RIGHTS = {
     "user": "hello service.watch",
-    "view": "fleet.list fleet.show secret.list",
+    "view": "fleet.list fleet.show secret.list history.current history.query",
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload",
 }
@@ -37,7 +37,7 @@ INVALID = b'{"invalid, so that an admitted call does nothing": 1}'
 def rights_of_routes(fleet):
     rights = {route: right for right, routes in ROUTE_RIGHTS.items() for route in routes.split()}
     served = fleet.call("hello")["routes"]
-    assert not set(served) - rights.keys()
+    assert not set(served) - rights.keys(), "add the route to ROUTE_RIGHTS"
     return {route: rights[route] for route in served}
 
 

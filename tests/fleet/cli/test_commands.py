@@ -79,13 +79,16 @@ def test_a_file_with_an_impossible_resource_names_its_line_and_changes_nothing(l
     loggos("fleet", "show", "possible", code=1)
 
 
+@pytest.mark.full
 def test_a_timeout_says_what_is_pending_and_a_failed_task_shows_its_last_lines(loggos):
     result = loggos.apply('[service.waiting]\ncommand = "true"\nconstraints = ["disk exists"]', "--timeout", "100ms", code=1)
     assert "waiting is still rolling" in result.err
     result = loggos.apply("[task.migrate]\ncommand = \"printf 'no table\\\\033[2J' >&2; exit 4\"", code=1)
     assert "exit code 4" in result.text and "| no table\\x1b[2J" in result.out and "\x1b" not in result.out
     assert loggos("fleet", "logs", "migrate").err == "no table\\x1b[2J"
-    loggos("fleet", "stop", "--remove", "waiting", "migrate")
+    result = loggos.apply('[service.typo]\ncommand = "no-such-program"', code=1)
+    assert "was not found" in result.text and result.out.count("| ") == 1
+    loggos("fleet", "stop", "--remove", "waiting", "migrate", "typo")
 
 
 def test_a_schedule_can_be_run_now(loggos):
@@ -114,7 +117,8 @@ def test_a_route_brings_the_proxy_and_reads_outlast_the_quorum(capfd, tmp_path, 
     with running_fleet(3, secure=secure) as fleet:
         loggos = Commands(fleet, capfd, tmp_path)
         options = ("--profile", fleet.cluster.profile) if secure else ()
-        assert "proxy: created" in loggos.apply(f'[service.web]\n{SERVER}route = "web.test"\nevery_node = true', *options).out
+        result = loggos.apply(f'[service.web]\n{SERVER}route = "web.test"\nevery_node = true', *options)
+        assert "proxy: created" in result.out and "The proxy serves web.test at" in result.out
         assert len(fleet.ready("proxy", 3)) == len(fleet.ready("web", 3)) == 3
 
         fleet.cluster.faults.kill(1)

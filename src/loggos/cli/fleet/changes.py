@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -16,10 +17,11 @@ from loggos.cli.fleet.connect import NameArgument, fleet_client
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.rollout import Progress, await_rollout, explain, require_success, watch
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.client.admin_api import AdminError
 from loggos.client.errors import OutcomeUnknown
 from loggos.fleet.api.views import Applied, Details, Status, Submission
 from loggos.fleet.fleet_file.values import parse_duration
-from loggos.fleet.workloads import Image, WorkloadSpec
+from loggos.fleet.workloads import PROXY, Image, WorkloadSpec
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -73,6 +75,16 @@ def apply(
         if not as_json:
             _show_applied(applied, [queue.name for queue in read.queues], is_dry_run=dry_run)
         _finish(api, applied, timeout_s, is_detached=detach or dry_run, as_json=as_json)
+        routes = [route for spec in specs for route in spec.routes]
+        if routes and not (detach or dry_run or as_json):
+            _show_routes(api, routes)
+
+
+def _show_routes(api: FleetClient, routes: Sequence[str]) -> None:
+    with suppress(AdminError):  # The user may not be allowed to see the proxy.
+        proxy = msgspec.convert(api.call("fleet.show", name=PROXY), Details)
+        if addresses := [task.address for task in proxy.tasks if task.state == "ready"]:
+            print("", text.wrapped(f"The proxy serves {', '.join(routes)} at {', '.join(addresses)}."), sep="\n")
 
 
 def _without_uploads(file: FleetFile) -> list[WorkloadSpec]:

@@ -46,8 +46,7 @@ def _is_past(status: Status) -> bool:
 
 def _problem(status: Status) -> str:
     """Return the kind of a workload's most specific problem, in words, or ""."""
-    kinds = [each.kind for each in status.findings if each.is_problem]
-    return min(kinds, key=lambda kind: kind == "failed_rollout", default="").replace("_", " ")
+    return status.cause.kind.replace("_", " ") if status.cause is not None else ""
 
 
 def ls(
@@ -75,8 +74,8 @@ def ls(
         print("Nothing runs. Start something with `loggos fleet apply` or `loggos run`.")
     if hidden := len(listing.workloads) - len(shown):
         print(f"\n--all adds {text.counted(hidden, 'ended task')} of `loggos run`.")
-    if any(map(_problem, shown)):
-        print("\n" * (not hidden) + "`loggos fleet why` explains the problems.")
+    if any(each.cause for each in shown):
+        print("\n" * (not hidden) + "`loggos fleet why NAME` explains a problem.")
 
 
 def why(
@@ -108,7 +107,8 @@ def why(
 
 
 def _next_run(details: Details) -> str:
-    return f"at {text.moment(details.next_due_wall_ms)}, in {text.duration(details.next_due_wall_ms - details.wall_ms)}"
+    due_ms = details.next_due_wall_ms
+    return f"at {text.moment(due_ms, with_zone=True)}, in {text.duration(due_ms - details.wall_ms)}"
 
 
 def show(

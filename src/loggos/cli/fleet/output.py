@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import sys
 from collections.abc import Container, Iterator
-from itertools import groupby
 from typing import TYPE_CHECKING, Final, TextIO
 
 import msgspec
@@ -56,7 +55,15 @@ def last_lines(api: FleetClient, name: str, task: int) -> list[str]:
     output = min(logs.output, key=lambda each: each.stream != "stderr")
     lines = [line for line in output.data.decode(errors="replace").splitlines() if line.strip()]
     lines = lines[1:] if output.skipped and len(lines) > 1 else lines
-    return [line for line, _ in groupby(lines)][-_EXCERPT_LINES:]  # a command that is restarted repeats itself
+    return _without_repetition(lines)[-_EXCERPT_LINES:]
+
+
+def _without_repetition(lines: list[str]) -> list[str]:
+    """Return only the last round of lines that end by repeating themselves, as those of a command that is restarted do."""
+    for size in range(1, len(lines) // 2 + 1):
+        if lines[-size:] == lines[-2 * size : -size]:
+            return lines[-size:]
+    return lines
 
 
 class Printer:

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS, last_lines
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
@@ -46,8 +46,9 @@ class Progress:
 
 
 def _note(status: Status) -> str:
-    findings = [each for each in status.findings if each.is_problem or each.kind in ("starting", "draining", "stopping")]
-    return findings[0].what if findings and status.state not in GOOD else ""
+    step = next((each for each in status.findings if each.kind in ("starting", "draining", "stopping")), None)
+    finding = status.cause or step
+    return finding.what if finding is not None and status.state not in GOOD else ""
 
 
 def watch(
@@ -77,6 +78,8 @@ def await_rollout(api: FleetClient, revisions: Mapping[str, int], timeout_s: flo
         if _verdict(status, revisions[status.name]):
             print(f"\n{text.headline(status)}")
             explain(api, status.name, [each for each in status.findings if each.is_problem] or status.findings)
+    if not as_json and any(_verdict(status, revisions[status.name]) for status in statuses):
+        print()
     return statuses
 
 
@@ -90,7 +93,9 @@ def require_success(statuses: Sequence[Status], revisions: Mapping[str, int]) ->
     verdicts |= {name: "was removed" for name in revisions if name not in verdicts and name != PROXY}  # which may be hidden
     if problems := [f"{name} {verdict}" for name, verdict in verdicts.items() if verdict]:
         sys.stdout.flush()
-        raise CommandError(Situation.NEGATIVE_RESULT, "; ".join(problems))
+        for problem in problems[:-1]:
+            warn(problem)
+        raise CommandError(Situation.NEGATIVE_RESULT, problems[-1])
 
 
 def _verdict(status: Status, revision: int) -> str:

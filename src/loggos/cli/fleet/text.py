@@ -83,9 +83,9 @@ def duration(ms: int) -> str:
     return f"{seconds // size} {unit}"
 
 
-def moment(wall_ms: int) -> str:
+def moment(wall_ms: int, *, with_zone: bool = False) -> str:
     """Return a point in time in this machine's zone."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(wall_ms / 1000))
+    return time.strftime("%Y-%m-%d %H:%M:%S" + " %Z" * with_zone, time.localtime(wall_ms / 1000))
 
 
 def counted(count: int, noun: str) -> str:

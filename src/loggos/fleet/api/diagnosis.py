@@ -78,8 +78,9 @@ def _of_failed_rollout(rows: WorkloadRows) -> Iterator[Finding]:
         verb = "is being" if workload.rollout is RolloutState.REVERTING else "was"
         what += f", so revision {workload.revision} {verb} restored"
     if causes:
-        yield Finding("failed_rollout", f"{what}.")
-        if is_reverted or failed[-1].state is TaskState.ENDED:  # otherwise its live tasks explain it
+        if is_reverted:
+            yield Finding("failed_rollout", f"{what}.")
+        if is_reverted or not any(task.is_active for task in failed):  # otherwise its live tasks explain it
             yield causes[-1]
     else:
         advice = "Correct that and apply again, or raise `start_timeout` if it only needs longer."
@@ -98,9 +99,9 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
             yield from _of_live_task(rows, spec, task)
         elif task.exit is not None and (rows.is_service or (run is not None and task.run == run.id)):
             ending = _of_ending(spec, task, task.exit)
-            is_told = rows.is_service and task.revision == rows.workload.failed  # with the failed rollout
-            is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_told
-            if ending is not None and (is_recent or (task.id in final and not is_told)):
+            is_explained = rows.is_service and task.revision == rows.workload.failed  # with the failed rollout
+            is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_explained
+            if ending is not None and (is_recent or (task.id in final and not is_explained)):
                 yield replace(ending, is_problem=task.id in final)
             elif task.oom_kills and is_recent:
                 yield _of_killed_worker(spec, task)
@@ -108,7 +109,7 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
 
 def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
     if task.state is TaskState.PENDING:
-        reason = task.reason or "The scheduler has not considered it yet."
+        reason = _full_reason(rows, task) or "The scheduler has not considered it yet."
         advice = next((advice for words, advice in _PENDING_ADVICE if any(word in reason.lower() for word in words)), "")
         yield Finding("pending", f"Pending. {reason}", advice, bool(task.reason), (task.id,))
     elif rows.is_cut_off(task):
@@ -123,6 +124,12 @@ def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterato
         yield Finding("stopping", what, is_problem=False, tasks=(task.id,))
     else:
         yield from _of_started_task(rows, spec, task)
+
+
+def _full_reason(rows: WorkloadRows, task: Task) -> str:
+    """Return why a task is pending. Of many such tasks, only the first store more than the reason's first sentence."""
+    first = next(each for each in rows.tasks if each.state is TaskState.PENDING and each.reason.startswith(task.reason))
+    return task.reason and first.reason
 
 
 def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterator[Finding]:
@@ -142,13 +149,14 @@ def _of_started_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iter
 
 def _why_not_ready(spec: WorkloadSpec, task: Task) -> Finding | None:
     """Return how a task's command last failed, or else how its health check does."""
-    ending = _of_ending(spec, task, task.exit) if task.exit is not None else None
-    if ending is not None and (not task.health or task.state is TaskState.ENDED or not task.started_wall_ms or task.restarts > 1):
+    exit = task.exit_before_stop or task.exit
+    ending = _of_ending(spec, task, exit) if exit is not None else None
+    if ending is not None and (not task.health or task.restarts > 1):  # After a single restart, it may be running well.
         return ending
     if not task.health:
         return None
     check = "accept connections on $PORT" if spec.ready == READY_TCP else f"answer GET {spec.ready} on $PORT with a 2xx or 3xx"
-    advice = f"It gets no requests meanwhile. It must {check}; if it only starts slowly, raise `start_timeout`."
+    advice = f"To get requests, it must {check}. If it only starts slowly, raise `start_timeout`."
     return Finding("unhealthy", f"Its health check fails: {task.health}.", advice, tasks=(task.id,), log_task=task.id)
 
 
@@ -185,7 +193,7 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
 
 def _of_exit(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
     kind, what = "exited", f"Its command ended with {describe_exit_code(exit.code)}{exit.detail and ': '}{exit.detail}."
-    advice = f"See its output with `loggos fleet logs {spec.name} --task {task.id}`."
+    advice = f"See all of its output with `loggos fleet logs {spec.name} --task {task.id}`."
     if exit.code == 0 and task.run:
         return None
     if exit.code == 0:

@@ -45,6 +45,12 @@ class Status(View, frozen=True):
     failed_revision: int
     findings: tuple[Finding, ...]
 
+    @property
+    def cause(self) -> Finding | None:
+        """The most specific problem."""
+        problems = [each for each in self.findings if each.is_problem]
+        return min(problems, key=lambda each: each.kind == "failed_rollout", default=None)
+
 
 class TaskView(View, frozen=True):
     """One task. `state` is pending, starting, running, ready, unready, lost, draining, stopping or ended."""

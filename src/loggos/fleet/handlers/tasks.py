@@ -142,7 +142,7 @@ class TaskHandlers(RevisionSteps):
             pid=command.pid,
             port=command.port or old.port,
             is_ready=command.is_ready,
-            health=clipped(command.health),
+            health=old.health if old.stop_reason else clipped(command.health),
             restarts=max(command.restarts, old.restarts),
             oom_kills=max(command.oom_kills, old.oom_kills),
             exit=replace(command.exit, detail=clipped(command.exit.detail)) if command.exit else old.exit,
@@ -190,6 +190,7 @@ class TaskHandlers(RevisionSteps):
         if not task.is_active:
             raise CommandRejectedError(f"task {task.id} is already being stopped")
         task = replace(task, stop_reason=clipped(command.reason) or "stopped", is_evicted=command.is_evicted)
+        task = replace(task, exit_before_stop=None if task.is_ready else task.exit)
         if not task.epoch:
             self.end_task(task, Exit(Cause.EVICTED if task.is_evicted else Cause.STOPPED, detail=task.stop_reason), index, stamps)
         else:
