@@ -214,6 +214,7 @@ def create_topic(
     settings: Settings = None,
     cluster: Cluster = None,
     kafka: Servers = None,
+    if_not_exists: Annotated[bool, Option("--if-not-exists", help="Succeed, and change nothing, if the topic exists")] = False,
 ) -> None:
     """Create a topic.
 
@@ -224,7 +225,7 @@ def create_topic(
     _check_count("--partitions", partitions, _PARTITIONS_MAX)
     replication = _check_count("--replication", replication or copies, _REPLICATION_MAX)
     with _kafka(cluster, kafka) as found:
-        kafka_admin.create(found, name, partitions, replication, _parse_settings(settings))
+        kafka_admin.create(found, name, partitions, replication, _parse_settings(settings), may_exist=if_not_exists)
 
 
 @topic_app.command("alter")

@@ -90,13 +90,20 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
     }
 
 
-def create(kafka: Kafka, name: str, partitions: int, replication_factor: int, settings: Mapping[str, str]) -> None:
+def create(
+    kafka: Kafka, name: str, partitions: int, replication_factor: int, settings: Mapping[str, str], *, may_exist: bool = False
+) -> None:
     """Create a topic with the topic-level configs `settings`. A count or factor below 1 selects the brokers' default."""
     configs = [{"name": key, "value": value} for key, value in settings.items()]
     wanted = {"name": name, "num_partitions": max(partitions, 0) or -1, "replication_factor": max(replication_factor, 0) or -1}
     message = {"topics": [{**wanted, "configs": configs}], "timeout_ms": _TIMEOUT_MS}
-    _on_controller(kafka, "CreateTopics", message, "topics", f"cannot create topic {name}")
-    _await_partitions(kafka, name, partitions)
+    try:
+        _on_controller(kafka, "CreateTopics", message, "topics", f"cannot create topic {name}")
+    except KafkaFailure as failure:
+        if not may_exist or failure.code is not Code.TOPIC_ALREADY_EXISTS:
+            raise
+    else:
+        _await_partitions(kafka, name, partitions)
 
 
 def _await_partitions(kafka: Kafka, name: str, count: int) -> None:

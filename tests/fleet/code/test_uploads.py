@@ -47,7 +47,7 @@ def test_changed_or_missing_code_is_never_run(fleet: RunningFleet, tmp_path: Pat
     LoggosFileSystem(fleet.hosts, profile=False).pipe_file(archive_path(code.archive), b"other code")
     for name, given, cause in ("code-changed", code, "was changed after"), ("code-missing", Code("0" * 64), "is missing from"):
         assert run_task(fleet, name, given, "true")[0]["exit"] == "not started"
-        assert cause in str(fleet.call("fleet.why", name=name))
+        assert cause in fleet.cli("fleet", "why", name, "--json", check=False).stdout
     with pytest.raises(AdminError, match="does not have the announced digest"):
         fleet.call("code.upload", sha256="1" * 64, size_bytes=1, data=b"x")
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from loggos.fleet.code.archive import LOCK_NAME
 from loggos.fleet.export import dialect
-from loggos.fleet.export.manifests import LAG_METRIC, REQUESTS_METRIC, TLS_SECRET
+from loggos.fleet.export.manifests import LAG_METRIC, REQUESTS_METRIC, TLS_SECRET, WINDOW_S_MAX
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME
 from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.fleet_file.values import shown
@@ -94,6 +94,8 @@ def _of_traffic(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
             yield "route", f"an Ingress cannot match the address {route}, so the route is left out"
         elif route.startswith("*."):
             yield "route", f"in an Ingress, {route} matches only one level of subdomains"
+    if spec.autoscale and spec.autoscale.down_after_ms > WINDOW_S_MAX * 1_000:
+        yield "autoscale", "down_after is cut to one hour"
     if spec.autoscale and spec.autoscale.signal is Signal.REQUESTS:
         yield "autoscale", f"a metrics adapter must provide {REQUESTS_METRIC} for each pod"
     if spec.autoscale and spec.autoscale.signal is Signal.LAG:

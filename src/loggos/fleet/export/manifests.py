@@ -12,6 +12,7 @@ REQUESTS_METRIC: Final = "http_requests_in_flight"
 LAG_METRIC: Final = "kafka_consumergroup_lag"  # as kafka_exporter calls it
 TLS_SECRET: Final = "loggos-ingress-tls"
 PULL_S: Final = 300  # A rollout's deadline must also cover the download of the image.
+WINDOW_S_MAX: Final = 3_600  # the longest that Kubernetes waits before it scales down
 _STAND_IN_SCHEDULE: Final = "0 0 1 1 *"  # of a suspended CronJob
 
 
@@ -75,6 +76,7 @@ def _autoscaler(spec: WorkloadSpec, autoscale: Autoscale) -> Manifest:
         "minReplicas": autoscale.replicas_min,
         "maxReplicas": autoscale.replicas_max,
         "metrics": [metrics[autoscale.signal]],
+        "behavior": {"scaleDown": {"stabilizationWindowSeconds": min(seconds(autoscale.down_after_ms), WINDOW_S_MAX) or None}},
     }
     return _object("autoscaling/v2", "HorizontalPodAutoscaler", spec, body)
 

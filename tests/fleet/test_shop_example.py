@@ -1,0 +1,39 @@
+"""examples/shop runs by the commands of its README."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import httpx
+import pytest
+
+import loggos
+from tests.fleet.running import DEADLINE_S, running_fleet, wait_for
+
+SHOP = Path(__file__).parents[2] / "examples" / "shop"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("secure", [False, True], ids=["unsecured", "secured"])
+def test_an_order_is_shipped_and_reported(secure: bool) -> None:
+    with running_fleet(1, secure=secure) as fleet:
+        if secure:
+            for line in (SHOP / "README.md").read_text().splitlines():
+                if line.startswith("    loggos grant "):
+                    fleet.cli(*line.split()[1:])
+        fleet.cli("fleet", "apply", str(SHOP))
+        fleet.ready("proxy")
+        with httpx.Client(
+            base_url=fleet.proxies[0], headers={"Host": "shop.localhost"}, trust_env=False, timeout=DEADLINE_S
+        ) as http:
+            wait_for(lambda: http.get("/health").is_success, "the route")
+            assert http.post("/orders", params={"product": "cake"}).status_code == 400
+            order = http.post("/orders", params={"product": "tea"}).raise_for_status().json()
+        with loggos.connect(fleet.hosts, profile=fleet.cluster.profile or False) as cluster:
+            assert next(cluster.topic("shop-shipments").read("test", timeout=DEADLINE_S)).value["id"] == order["id"]
+            wait_for(lambda: cluster.config("/shop/promotion").value.get("product"), "a promotion")
+        assert fleet.cli("fleet", "start", "report").stdout.split()[-2:] == ["total", f"{order['cents'] / 100:.2f}"]
+        assert fleet.cli("fleet", "apply", str(SHOP)).stdout.count("unchanged, revision 1") == 4
+        fleet.stop("api")
+        fleet.stop("worker")
+        assert {task["restarts"] for name in ("api", "worker", "promotions") for task in fleet.tasks(name)} == {0}
