@@ -5,7 +5,6 @@ import http.client
 import itertools
 import threading
 import time
-from collections import Counter
 from contextlib import closing, contextmanager
 from typing import NamedTuple
 
@@ -125,17 +124,17 @@ def wait_until_replaced(fleet, name, old, count):
 @pytest.mark.process
 def test_a_rolling_update_under_load_fails_no_request(fleet):
     """Rolling updates failed requests, because replicas got SIGTERM before the proxies had let go (kubernetes#43576)."""
-    fleet.apply(default_proxy(), web("rolled", "one", 3, routes=("rolled.example.org",)))
+    fleet.apply(default_proxy(), web("rolled", "one", 2, routes=("rolled.example.org",)))
     try:
-        old = fleet.ready("rolled", 3)
+        old = fleet.ready("rolled", 2)
         wait_until_served(fleet.proxies, "rolled.example.org", {f"one {task['node']}" for task in old})
         with load(fleet.proxies, "rolled.example.org") as results:
-            fleet.apply(web("rolled", "two", 3, routes=("rolled.example.org",)))
-            wait_until_replaced(fleet, "rolled", old, 3)
+            fleet.apply(web("rolled", "two", 2, routes=("rolled.example.org",)))
+            wait_until_replaced(fleet, "rolled", old, 2)
         assert [result for result in results if result.status != 200] == []
         assert {(result.method, result.body[:3]) for result in results} == set(itertools.product(("GET", "POST"), ("one", "two")))
     finally:
-        fleet.stop("proxy")
+        fleet.call("fleet.stop", name="proxy", is_removed=True)
         fleet.stop("rolled")
 
 
@@ -143,19 +142,20 @@ def test_a_rolling_update_under_load_fails_no_request(fleet):
 @pytest.mark.parametrize("fault", ["killed", "frozen"])
 def test_losing_a_node_fails_only_the_posts_in_flight_there(fault):
     with running_fleet(3) as fleet:
-        fleet.apply(default_proxy(), web("web", "one", 3, routes=("*",), timing={"replace_ms": 500}))
-        lost = [task for task in fleet.ready("web", 3) if task["node"] == 3]
+        fleet.apply(default_proxy())
+        fleet.ready("proxy", 3)  # so every node has made its offer, and gets one replica
+        fleet.apply(web("web", "one", 3, routes=("*",), timing={"replace_ms": 500}))
+        (lost,) = (task for task in fleet.ready("web", 3) if task["node"] == 3)
         wait_until_served(fleet.proxies[:2], "any", {"one 1", "one 2", "one 3"})
         with load(fleet.proxies[:2], "any") as results:
             if fault == "killed":
                 fleet.cluster.faults.kill_host(3)
             else:
-                psutil.Process(lost[0]["pid"]).suspend()
+                psutil.Process(lost["pid"]).suspend()
                 fleet.cluster.faults.pause(3)
             lost_s = time.monotonic()
-            wait_until_replaced(fleet, "web", lost, 3)
+            wait_until_replaced(fleet, "web", [lost], 3)
         failed = [result for result in results if result.status != 200]
-        print(len(results), Counter((r.method, r.status, r.body) for r in failed), max(r.ended_s - r.began_s for r in results))
         assert {(result.method, result.status) for result in failed} <= {("POST", 502)}
         assert len(failed) <= CLIENTS
         if fault == "killed":  # a frozen replica's kernel still accepts requests

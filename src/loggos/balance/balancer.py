@@ -52,6 +52,7 @@ class Balancer:
     """Decides for one client which endpoint gets each request, and whether to send, retry or hedge it.
 
     It does no I/O. Optional features, such as circuit breakers or a retry budget, are disabled unless they are passed in.
+    A caller without deadlines can turn off `keeps_latencies`, which saves a sorted insert for each request.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Balancer:
         retries: RetryBudget | None = None,
         hedging: Hedging | None = None,
         limit: ConcurrencyLimit | None = None,
+        keeps_latencies: bool = True,
     ) -> None:
         self._policy = policy
         self._rng = rng
@@ -82,6 +84,7 @@ class Balancer:
         self._splits: tuple[ZoneSplit, ...] = ()
         self._stale_at_s = -inf
         self._in_flight = 0
+        self._keeps_latencies = keeps_latencies or hedging is not None
         self._latencies = WindowQuantile(limits.LATENCIES_KEPT) if hedging is None else hedging.latencies
 
     # --- endpoints --------------------------------------------------------------------------------------------------------------
@@ -176,7 +179,7 @@ class Balancer:
         self._policy.finished(name, now_s, latency_s, bool(ok), report)
         if self._filters.finished(name, now_s, latency_s, ok):
             self._stale_at_s = -inf
-        if ok:
+        if ok and self._keeps_latencies:
             self._latencies.add(latency_s)
 
     def probes_wanted(self, now_s: float) -> Sequence[str]:

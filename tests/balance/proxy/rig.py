@@ -4,7 +4,7 @@ import asyncio
 import functools
 import inspect
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import uvloop
 
@@ -97,9 +97,11 @@ class Rig:
 
     async def accept(self, until=b"\r\n\r\n"):
         """Return a replica's next connection, with what it received up to `until` as `received`."""
-        peer = await self.accepted.get()
-        peer.received = await peer.until(until)
-        return peer
+        while True:
+            peer = await self.accepted.get()
+            with suppress(asyncio.IncompleteReadError):  # a connect that the proxy gave up
+                peer.received = await peer.until(until)
+                return peer
 
     async def forwarded(self, request, until=b"\r\n\r\n"):
         """Send a request to a single replica, and return the client and the replica's connection."""

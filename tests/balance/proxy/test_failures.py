@@ -32,6 +32,17 @@ async def test_a_post_that_was_not_sent_goes_elsewhere_and_the_replica_is_ejecte
     assert rig.proxy.router.traffic()["api"].errors == 0
 
 
+@with_proxy(connect_s=0, probe_s=60)
+async def test_a_replica_that_missed_the_short_timeout_is_tried_again_before_a_request_fails(rig):
+    addresses = [await rig.replica(), rig.refusing()]
+    for order in (addresses, addresses[::-1]):
+        rig.proxy.router.update(())
+        rig.route(*order)
+        client = await rig.client(POST)
+        (await rig.accept(b"body")).send(OK)
+        await client.expect(OK)
+
+
 @with_proxy(probe_s=0.01)
 async def test_an_ejected_replica_returns_without_a_request(rig):
     dead = rig.refusing()

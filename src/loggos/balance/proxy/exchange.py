@@ -45,8 +45,8 @@ class Exchange:
     """
 
     __slots__ = (
-        "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_is_chunking", "_kept", "_replica", "_service",
-        "_tried", "_tunnel_s", "body", "client", "request", "response", "upstream",
+        "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_hurried", "_is_chunking", "_kept", "_replica",
+        "_service", "_tried", "_tunnel_s", "body", "client", "request", "response", "upstream",
     )  # fmt: skip
 
     def __init__(self, client: ClientConnection, request: Request, head: bytes, service: Service, now_s: float) -> None:
@@ -60,6 +60,7 @@ class Exchange:
         self._replica: Upstream | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
+        self._hurried = ""  # the address of a replica that did not accept within the short timeout
         self._deliveries = 0
         self._head_start = b""  # of a response
         self._is_chunking = False
@@ -86,7 +87,7 @@ class Exchange:
         content, rest = body.take(data)
         if body.is_done:
             self.body = None
-        if self.request.is_chunked:
+        if self.request.fields.is_chunked:
             content = as_chunks(content, body.is_done)
         if self._kept is not None:
             fits = self.upstream is None or len(self._kept) + len(content) <= BUFFER_BYTES_MAX
@@ -117,11 +118,9 @@ class Exchange:
         is_last = all(address in self._tried or address == replica.address for address in self._service.usable)
         try:
             connection = await replica.connect(settings.last_connect_s if is_last else settings.connect_s)
-        except OSError:
+        except OSError as error:
             self._connecting = None
-            # A replica that was unpublished meanwhile may have been replaced by one that has not been tried.
-            is_hopeless = is_last and replica.is_published
-            self._retry(503, "no replica of the service accepts connections", may_retry=not is_hopeless)
+            self._connect_failed(replica, is_last=is_last, has_timed_out=isinstance(error, TimeoutError))
             return
         self._connecting = None
         if connection.transport.is_closing():
@@ -131,6 +130,17 @@ class Exchange:
         if self.client.is_blocked:
             connection.transport.pause_reading()
         self.client.advance()
+
+    def _connect_failed(self, replica: Upstream, *, is_last: bool, has_timed_out: bool) -> None:
+        """Try another replica. One that only missed the short timeout may be merely busy, and is tried again at the end."""
+        is_hopeless = is_last and replica.is_published  # an unpublished one may have a successor that has not been tried
+        if has_timed_out and not is_last:
+            self._hurried = replica.address
+        elif is_hopeless and self._hurried:
+            self._tried = tuple(address for address in self._tried if address != self._hurried)
+            self._hurried = ""
+            is_hopeless = False
+        self._retry(503, "no replica of the service accepts connections", may_retry=not is_hopeless)
 
     def _send_on(self, connection: UpstreamConnection) -> None:
         assert self._kept is not None
@@ -256,8 +266,8 @@ class Exchange:
         now_s = monotonic()
         response, connection = self.response, self.upstream
         assert response is not None and connection is not None
-        is_clean = is_reusable and response.keeps_alive and self.body is None and not connection.transport.get_write_buffer_size()
-        if is_clean and connection.replica.is_published:
+        is_request_sent = self.body is None and not connection.transport.get_write_buffer_size()
+        if is_reusable and is_request_sent and response.fields.keeps_alive and connection.replica.is_published:
             self.upstream = None
             connection.replica.keep_idle(connection, now_s)
             if self.client.is_blocked:
@@ -294,7 +304,7 @@ class Exchange:
         replica, self._replica = self._replica, None
         if replica is not None:
             del replica.exchanges[self]
-            load = self.response.held.get(LOAD_FIELD) if self.response is not None else None
+            load = self.response.fields.held.get(LOAD_FIELD) if self.response is not None else None
             report = parse_report(load.decode("latin-1")) if load else None
             latency_s = (self._tunnel_s or now_s) - self._attempt_s
             self._service.balancer.finished(replica.address, now_s, latency_s, ok, report)

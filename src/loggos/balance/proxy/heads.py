@@ -8,6 +8,7 @@ or frame a message are written from their parsed values.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final
 
@@ -41,8 +42,14 @@ _HELD_IN_REQUESTS: Final = frozenset(
 )
 _AUTHORITY: Final = re.compile(rb"(\[[0-9A-Fa-f:.]+\]|[0-9A-Za-z._~%-]*)(?::[0-9]*)?")
 _ABSOLUTE_TARGET: Final = re.compile(rb"https?://([^/?]+)/?(.*)", re.IGNORECASE)
-_STATUS_LINE: Final = re.compile(rb"HTTP/1\.([01]) (([1-9][0-9][0-9])(?: [\t\x20-\x7e\x80-\xff]*)?)\r\n")
-_CHECKED_EARLY_BYTES: Final = 1 << 10
+_STATUS_LINE: Final = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: ([\t\x20-\x7e\x80-\xff]*))?")
+_CONTENT_LENGTH: Final = b"Content-Length: %d\r\n"
+_SLASH: Final = ord("/")
+_SIZE_DIGITS_MAX: Final = 18  # so that a size fits into the 64 bits of any replica
+_CHECKED_EARLY_BYTES: Final = 1 << 10  # of an incomplete head, which is checked again whenever it grows
+_CACHED_MAX: Final = 64  # parsed host names and status lines, of which a site has few
+
+Parser = type[HttpRequestParser | HttpResponseParser]
 
 
 def find_head_end(data: bytes) -> int:
@@ -55,7 +62,7 @@ def find_head_end(data: bytes) -> int:
     return 0
 
 
-def check_start(data: bytes, parser: type[HttpRequestParser | HttpResponseParser]) -> None:
+def check_start(data: bytes, parser: Parser) -> None:
     """Raise BadMessageError if an incomplete head is already invalid, so that garbage is not left waiting for a timeout."""
     try:
         parser(None).feed_data(data[:_CHECKED_EARLY_BYTES])
@@ -63,27 +70,16 @@ def check_start(data: bytes, parser: type[HttpRequestParser | HttpResponseParser
         raise BadMessageError(f"the head is not HTTP/1.1 ({error})") from None
 
 
-class _Head:
-    """What the heads of requests and responses share.
+class Fields:
+    """The fields of a request or a response. Raises BadMessageError.
 
-    `lines` are the fields that are forwarded. `held` has the others by lower-case name, and joins repeated ones with commas.
+    `lines` are those that are forwarded. `held` has the others by lower-case name, and joins repeated ones with commas.
+    `size_bytes` is the Content-Length, or None.
     """
 
-    __slots__ = ("_held_names", "held", "is_chunked", "is_http11", "keeps_alive", "lines", "options")
+    __slots__ = ("_held_names", "held", "is_chunked", "keeps_alive", "lines", "names_websocket", "size_bytes")
 
-    is_http11: bool
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """Called by httptools for each field."""
-        key = name.lower()
-        if key not in self._held_names:
-            self.lines.append(b"%b: %b\r\n" % (name, value))
-        elif key in self.held:
-            self.held[key] += b"," + value.strip()
-        else:
-            self.held[key] = value.strip()
-
-    def _parse(self, head: bytes, parser: type[HttpRequestParser | HttpResponseParser], held_names: frozenset[bytes]) -> None:
+    def __init__(self, head: bytes, parser: Parser, held_names: frozenset[bytes], is_http11: bool) -> None:
         self._held_names = held_names
         self.lines: list[bytes] = []
         self.held: dict[bytes, bytes] = {}
@@ -95,70 +91,72 @@ class _Head:
             raise BadMessageError(f"the head is not HTTP/1.1 ({error})") from None
         if len(self.lines) > FIELDS_MAX:
             raise BadMessageError(f"the head has more than {FIELDS_MAX} fields")
-        self.keeps_alive = self.is_http11
-        self.options: frozenset[bytes] | tuple[()] = ()
-        if b"connection" in self.held:
-            self._apply_options(self.held[b"connection"].lower())
-        self.is_chunked = b"transfer-encoding" in self.held
+        held = self.held
+        self.keeps_alive = is_http11
+        self.names_websocket = False
+        if b"connection" in held:
+            self._apply_options(held[b"connection"].lower())
+        self.size_bytes: int | None = None
+        if b"content-length" in held:
+            digits = held[b"content-length"]
+            if not digits.isdigit() or len(digits) > _SIZE_DIGITS_MAX:
+                raise BadMessageError("Content-Length is not one number")
+            self.size_bytes = int(digits)
+        self.is_chunked = b"transfer-encoding" in held
         if self.is_chunked:
-            is_ambiguous = not self.is_http11 or b"content-length" in self.held  # RFC 9112, section 6.1
-            if is_ambiguous or self.held[b"transfer-encoding"].lower() != b"chunked":
+            is_ambiguous = not is_http11 or self.size_bytes is not None  # RFC 9112, section 6.1
+            if is_ambiguous or held[b"transfer-encoding"].lower() != b"chunked":
                 raise BadMessageError("Transfer-Encoding must be just chunked, in HTTP/1.1, and without Content-Length")
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Called by httptools for each field."""
+        key = name.lower()
+        if key not in self._held_names:
+            self.lines.append(name + b": " + value + b"\r\n")
+        elif key in self.held:
+            self.held[key] += b"," + value.strip()
+        else:
+            self.held[key] = value.strip()
 
     def _apply_options(self, connection: bytes) -> None:
         if connection == b"keep-alive":  # as browsers send with every request
             self.keeps_alive = True
             return
-        self.options = options = frozenset(option.strip() for option in connection.split(b","))
-        self.keeps_alive = b"close" not in options and (self.is_http11 or b"keep-alive" in options)
+        options = {option.strip() for option in connection.split(b",")}
+        self.keeps_alive = b"close" not in options and (self.keeps_alive or b"keep-alive" in options)
+        self.names_websocket = b"upgrade" in options and self.held.get(b"upgrade", b"").lower() == b"websocket"
         self.lines = [line for line in self.lines if line[: line.index(b":")].lower() not in options]
 
-    def _sized_body(self) -> SizedBody:
-        """Return the body of a message with a Content-Length, and add that field."""
-        digits = self.held[b"content-length"]
-        if not digits.isdigit() or len(digits) > 18:
-            raise BadMessageError("Content-Length is not one number")
-        size_bytes = int(digits)
-        self.lines.append(b"Content-Length: %d\r\n" % size_bytes)
-        return SizedBody(size_bytes)
 
-    def _names_websocket(self) -> bool:
-        return b"upgrade" in self.options and self.held.get(b"upgrade", b"").lower() == b"websocket"
-
-
-class Request(_Head):
+class Request:
     """A request's head. `host` is its host name in lower case, and `body` is None if it has none. Raises BadMessageError."""
 
-    __slots__ = ("_authority", "_target", "body", "host", "method", "wants_tunnel")
+    __slots__ = ("_authority", "_target", "body", "fields", "host", "is_http11", "keeps_alive", "method", "wants_tunnel")
 
     def __init__(self, head: bytes) -> None:
-        words = head[: head.index(b"\r\n")].split(b" ")
+        words = head.partition(b"\r\n")[0].split(b" ")
         if len(words) != 3 or words[2] not in (b"HTTP/1.1", b"HTTP/1.0"):
             raise BadMessageError("the request line is not METHOD TARGET HTTP/1.1")
         self.method, self._target, version = words
         self.is_http11 = version == b"HTTP/1.1"
-        self._parse(head, HttpRequestParser, _HELD_IN_REQUESTS)
-        if self.is_http11 and b"host" not in self.held:
+        self.fields = fields = Fields(head, HttpRequestParser, _HELD_IN_REQUESTS, self.is_http11)
+        self.keeps_alive = fields.keeps_alive
+        if self.is_http11 and b"host" not in fields.held:
             raise BadMessageError("the request has no Host field")
-        self._authority = self.held.get(b"host", b"")
-        if self._target[:1] != b"/" or self.method == b"CONNECT":
+        self._authority = fields.held.get(b"host", b"")
+        if self._target[0] != _SLASH or self.method == b"CONNECT":
             self._resolve_target()
-        authority = _AUTHORITY.fullmatch(self._authority)
-        if authority is None:
-            raise BadMessageError("the request's host is invalid, or is given twice")
-        self.host = authority[1].lower()
+        self.host = _host_name(self._authority)
         self.body: Body | None = None
-        if self.is_chunked:
-            self.lines.append(CHUNKED)
+        if fields.is_chunked:
+            fields.lines.append(CHUNKED)
             self.body = ChunkedBody()
-        elif b"content-length" in self.held and not (body := self._sized_body()).is_done:
-            self.body = body
-        self.wants_tunnel = bool(self.options) and self._may_upgrade() and self._names_websocket()
+        elif fields.size_bytes is not None:
+            fields.lines.append(_CONTENT_LENGTH % fields.size_bytes)
+            self.body = SizedBody(fields.size_bytes) if fields.size_bytes else None
+        self.wants_tunnel = fields.names_websocket and self.method == b"GET" and self.is_http11 and self.body is None
         if self.wants_tunnel:
-            self.lines.append(UPGRADE)
-
-    def _may_upgrade(self) -> bool:
-        return self.method == b"GET" and self.is_http11 and self.body is None
+            fields.lines.append(UPGRADE)
 
     def _resolve_target(self) -> None:
         """Handle a target that is no path. The host in an absolute one replaces the Host field (RFC 9112, section 3.2.2)."""
@@ -179,54 +177,70 @@ class Request(_Head):
         """Return the head to send to a replica, for a client at the IP address `peer`."""
         host = self._authority
         if trusts_forwarded:
-            held = self.held
+            held = self.fields.held
             peer = held[b"x-forwarded-for"] + b", " + peer if b"x-forwarded-for" in held else peer
             host = held.get(b"x-forwarded-host", host)
             scheme = held.get(b"x-forwarded-proto", scheme)
         return (
             b"%b %b HTTP/1.1\r\nHost: %b\r\n%b"
             b"Via: 1.%d loggos\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b\r\n\r\n"
-        ) % (self.method, self._target, self._authority, b"".join(self.lines), self.is_http11, peer, host, scheme)
+        ) % (self.method, self._target, self._authority, b"".join(self.fields.lines), self.is_http11, peer, host, scheme)
 
 
-class Response(_Head):
+class Response:
     """The head of a response to `request`. `is_sized` says whether a client can find its end without chunks or a close.
 
     Raises BadMessageError.
     """
 
-    __slots__ = ("_status_text", "body", "is_sized", "status")
+    __slots__ = ("_status_line", "body", "fields", "is_sized", "status")
 
     def __init__(self, head: bytes, request: Request) -> None:
-        line = _STATUS_LINE.match(head)
-        if line is None:
-            raise BadMessageError("the status line is not HTTP/1.1 CODE REASON")
-        minor, text, code = line.groups()
-        self.is_http11 = minor == b"1"
-        self._status_text = text if len(text) > 3 else text + b" "
-        self.status = status = int(code)
-        self._parse(head, HttpResponseParser, _HELD_IN_RESPONSES)
+        is_http11, status, self._status_line = _parse_status_line(head.partition(b"\r\n")[0])
+        self.status = status
+        self.fields = fields = Fields(head, HttpResponseParser, _HELD_IN_RESPONSES, is_http11)
         self.is_sized = True
         self.body: Body
         if status == 101:
-            if not (request.wants_tunnel and self._names_websocket()):
+            if not (request.wants_tunnel and fields.names_websocket):
                 raise BadMessageError("it switched to a protocol that the client did not ask for")
             self.body = Body()
-        elif status < 200 or status == 204:
+            return
+        if status < 200 or status == 204:
             self.body = SizedBody(0)
-        elif status == 304 or request.method == b"HEAD":
-            if b"content-length" in self.held:
-                self._sized_body()  # the size of the body that a GET would have had
+            return
+        if fields.size_bytes is not None:
+            fields.lines.append(_CONTENT_LENGTH % fields.size_bytes)
+        if status == 304 or request.method == b"HEAD":  # Content-Length is that of the body that a GET would have had
             self.body = SizedBody(0)
-        elif b"content-length" in self.held:
-            self.body = self._sized_body()
+        elif fields.size_bytes is not None:
+            self.body = SizedBody(fields.size_bytes)
         else:
             self.is_sized = False
-            self.body = ChunkedBody() if self.is_chunked else Body()
+            self.body = ChunkedBody() if fields.is_chunked else Body()
 
     def rebuilt(self, more_lines: bytes = b"") -> bytes:
         """Return the head to send to the client, with the fields `more_lines` added."""
-        return b"HTTP/1.1 %b\r\n%b%b\r\n" % (self._status_text, b"".join(self.lines), more_lines)
+        return self._status_line + b"".join(self.fields.lines) + more_lines + b"\r\n"
+
+
+@lru_cache(_CACHED_MAX)
+def _host_name(authority: bytes) -> bytes:
+    """Return the host of "host[:port]" in lower case. Raises BadMessageError."""
+    found = _AUTHORITY.fullmatch(authority)
+    if found is None:
+        raise BadMessageError("the request's host is invalid, or is given twice")
+    return found[1].lower()
+
+
+@lru_cache(_CACHED_MAX)
+def _parse_status_line(line: bytes) -> tuple[bool, int, bytes]:
+    """Return whether a response is HTTP/1.1, its status, and the line for the client. Raises BadMessageError."""
+    found = _STATUS_LINE.fullmatch(line)
+    if found is None:
+        raise BadMessageError("the status line is not HTTP/1.1 CODE REASON")
+    minor, code, reason = found.groups(b"")
+    return minor == b"1", int(code), b"HTTP/1.1 %b %b\r\n" % (code, reason)
 
 
 def error_response(status: int, reason: str, *, has_body: bool = True) -> bytes:

@@ -70,7 +70,8 @@ class Service:
             log.warning("service %r has the unknown policy %r: using %s", name, policy, DEFAULT_POLICY)
         known = policy if policy in POLICIES else DEFAULT_POLICY
         dice = random.Random()
-        self.balancer = Balancer(make(known, dice, **_POLICY_OPTIONS.get(known, {})), dice, panic_below=_PANIC_BELOW)
+        chooser = make(known, dice, **_POLICY_OPTIONS.get(known, {}))
+        self.balancer = Balancer(chooser, dice, panic_below=_PANIC_BELOW, keeps_latencies=False)
         self._settings = settings
         self._spawn = spawn
         self._quiet_until_s = 0.0
@@ -123,7 +124,7 @@ class Router:
 
     def find(self, host: bytes) -> Service | None:
         """Return the service for a host name in lower case."""
-        return self._by_host.get(host) or self._by_host.get(host.removesuffix(b"."), self._fallback)
+        return self._by_host.get(host.removesuffix(b"."), self._fallback)
 
     def update(self, listings: Sequence[ServiceListing]) -> None:
         """Replace all services. No request that starts after this call goes to a replica that is unpublished in it."""

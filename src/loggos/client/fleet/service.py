@@ -96,7 +96,8 @@ class Watcher:
         # Indexes start again in a cluster that was created or restored at the same address.
         is_current = listing.index >= self._listing.index or listing.cluster != self._listing.cluster
         if is_current:
-            self._follower.take_up(listing.services)
+            if not self._stop.is_set():  # by then the follower starts no request, or has another watcher
+                self._follower.take_up(listing.services)
             self._listing = listing
         if is_current and listing.is_live:
             return True
