@@ -87,7 +87,7 @@ class PoolCore:
             self._endpoints = tuple(endpoints)
             self._by_name = {endpoint.name: endpoint for endpoint in endpoints}
             before = self._removed | self._counters
-            self._counters = {name: before.pop(name, None) or EndpointCounters() for name in self._by_name}
+            self._counters = {name: before.pop(name, EndpointCounters()) for name in self._by_name}
             self._removed = {name: counters for name, counters in before.items() if counters.in_flight}
             for counters in self._removed.values():
                 counters.healthy = True  # if the endpoint returns, as it then is for the balancer

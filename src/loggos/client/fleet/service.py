@@ -11,7 +11,7 @@ import secrets
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
@@ -105,7 +105,7 @@ class Watcher:
         self._client.agents = [*self._client.agents[1:], *self._client.agents[:1]]
         return False
 
-    def _call(self, wait_ms: int = 0, **arguments: object) -> Listing:
+    def _call(self, wait_ms: int = 0, **arguments: Any) -> Listing:
         self._sequence += 1
         reply = self._client.call(
             WATCH_ROUTE,
