@@ -1,5 +1,6 @@
 """Agents and runners as real processes: what survives a restart, and what must not survive."""
 
+import asyncio
 import json
 import os
 import signal
@@ -11,6 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from loggos.fleet.runner.client import RunnerClient
+from loggos.fleet.runner.interface import Launch
 from loggos.fleet.workloads import Kind
 from loggos.host.child import lock_holders
 from loggos.host.processes import child_environment
@@ -123,15 +126,17 @@ def test_the_tasks_of_a_lost_host_are_replaced_and_those_of_a_drained_node_move(
     with running_fleet(3) as fleet:
         fleet.apply(service("web", *WEB, count=3, ready="tcp", timing={"replace_ms": 500}))
         before = fleet.ready("web", 3)
-        (lost,) = (psutil.Process(task["pid"]) for task in before if task["node"] == 3)
-        fleet.cluster.faults.kill_host(3)
+        node = before[0]["node"]
+        lost = psutil.Process(before[0]["pid"])
+        fleet.cluster.faults.kill_host(node)
         assert not is_alive(lost)
-        wait_for(lambda: [task["node"] != 3 for task in fleet.tasks("web", "ready")] == [True] * 3, "the third replica")
-        assert {task["pid"] for task in before if task["node"] != 3} < {task["pid"] for task in fleet.ready("web", 3)}
+        wait_for(lambda: [task["node"] != node for task in fleet.tasks("web", "ready")] == [True] * 3, "the third replica")
+        assert {task["pid"] for task in before if task["node"] != node} < {task["pid"] for task in fleet.ready("web", 3)}
 
         fleet.cluster.faults.heal()
-        fleet.cli("members", "drain", "2", "--reduce-replication")
-        assert not [task for task in fleet.tasks("web") if task["node"] == 2 and task["state"] != "ended"]
+        drained = node % 3 + 1
+        fleet.cli("members", "drain", str(drained), "--reduce-replication")
+        assert not [task for task in fleet.tasks("web") if task["node"] == drained and task["state"] != "ended"]
         fleet.ready("web", 3)
 
 
@@ -159,12 +164,23 @@ def test_the_tasks_of_a_runner_that_dies_are_lost_and_replaced(tmp_path):
 
 
 @pytest.mark.full
+def test_what_a_runner_has_from_another_incarnation_of_the_cluster_is_stopped(tmp_path):
+    """Its id is given out again, and must then run the command of the present cluster."""
+    with up(tmp_path) as (_, _, fleet):
+        runner = RunnerClient(tmp_path / "runner1", may_start=False)
+        asyncio.run(runner.start(Launch(1, "former", ("sh", "-c", "trap '' TERM; sleep 600"), 100, 64, 16, stop_ms=3_000)))
+        fleet.apply(service("present", "sleep", "601"))
+        (task,) = fleet.ready("present")
+        assert task["id"] == 1 and psutil.Process(task["pid"]).cmdline() == ["sleep", "601"]
+
+
+@pytest.mark.full
 def test_a_restored_backup_keeps_the_workloads_and_starts_their_tasks_afresh(tmp_path):
     with up(tmp_path / "first") as (_, _, fleet):
         fleet.apply(service("single", *SLEEP, is_exclusive=True, timing={"lease_ms": 3_600_000}))
         (first,) = fleet.ready("single")
         fleet.cli("backup", "create", str(tmp_path / "backups"))
-    fleet.cli("backup", "restore", str(tmp_path / "backups"), "--data", str(tmp_path / "second"), "--nodes", "1")
+    fleet.cli("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "second"), "--nodes", "1")
     with up(tmp_path / "second") as (_, _, fleet):
         (second,) = fleet.ready("single")
         assert second["id"] > first["id"] and is_alive(psutil.Process(second["pid"]))

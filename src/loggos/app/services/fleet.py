@@ -18,12 +18,14 @@ from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.node.config import NodeConfig
 from loggos.node.controller import Controller
+from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
 
 if TYPE_CHECKING:
     from loggos.app.fleet.agent_process import AgentProcess
 
 LOCAL_TASK_PORTS: Final = 200  # for each node of a local cluster, whose runners share the machine
+LOCAL_RUNNER_WAIT_S: Final = 10.0  # a local cluster whose runner does not start in this time is announced without it
 
 
 def fleet_section(config: NodeConfig) -> FleetConfig:
@@ -43,26 +45,38 @@ class FleetNodeService(ChildService):
     def attach(self, replica: Replica) -> None:
         """Start the leader's controller, which creates and ends tasks."""
         self._replica = replica
+        self._is_local = self.NAME in self.context.config.services and bool(fleet_section(self.context.config).owner_pid)
+        self._began_s = self.context.env.clock.monotonic()
         self._controller = self.create_controller(replica, cast(FleetStateMachine, self.machine))
 
     def create_controller(self, replica: Replica, machine: FleetStateMachine) -> Controller:
         """Return the fleet's controller. Tests override this to plant bugs."""
         return Controller(self.context.env, replica, FLEET, machine.tables, FleetPlanner(machine).plan)
 
+    @property
+    def is_serving(self) -> bool:
+        """False while the node of a local cluster is about to offer itself, so that the first replicas are spread over all."""
+        is_patient = self._is_local and self.context.env.clock.monotonic() - self._began_s < LOCAL_RUNNER_WAIT_S
+        return not (is_patient and self._waits_for())
+
+    def _waits_for(self) -> str:
+        """Return what keeps this node from running tasks, or ""."""
+        node = self.context.config.id
+        registration = self.context.members.registrations.get((node, AGENT))
+        if self._replica.level < FleetStateMachine.LEVEL:
+            return "the other nodes' upgrade"
+        if registration is None or registration.state is not RegistrationState.LIVE:
+            return "its agent"
+        return "" if cast(FleetStateMachine, self.machine).is_live(node, registration.epoch) else "its runner"
+
     def status(self) -> dict[str, Any]:
-        """Return what the node's agent waits for, if anything, and how its runner enforces limits."""
+        """Return what keeps the node from running tasks, or else how its runner enforces limits."""
         config = self.context.config
         if self.NAME not in config.services:
             return {}
-        node = cast(FleetStateMachine, self.machine).nodes.get(config.id)
-        registration = self.context.members.registrations.get((config.id, AGENT))
-        if self._replica.level < FleetStateMachine.LEVEL:
-            waits_for = "the other nodes' upgrade"
-        elif registration is None:
-            waits_for = "its agent"
-        else:
-            waits_for = "" if node is not None and node.epoch == registration.epoch else "its runner"
-        return {"fleet": {"waits_for": waits_for, "limits": node.offer.limits if node is not None and not waits_for else ""}}
+        if waits_for := self._waits_for():
+            return {"fleet": {"waits_for": waits_for}}
+        return {"fleet": {"limits": cast(FleetStateMachine, self.machine).nodes[config.id].offer.limits}}
 
     async def stop(self) -> None:
         """Stop the controller."""
