@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import ssl
 import subprocess
 import sys
 from collections import Counter
@@ -13,7 +15,7 @@ import pytest
 from loggos.base.errors import InputError
 from loggos.cli.job.submission import Reservation, code_reference, job_specs, portable_url, workload_name
 from loggos.fleet.validation import spec_problem
-from tests.fleet.running import RunningFleet, running_fleet, wait_for
+from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet, wait_for
 
 # A mapper notes where it runs. At the word "gate" it waits for a file, and at "poison" it fails.
 WORDS = """
@@ -138,6 +140,49 @@ def test_a_failed_job_waits_for_a_retry_and_a_job_can_be_cancelled_from_any_fold
         wait_for(lambda: "job-nowhere-key" not in str(fleet.call("secret.list")), "the removal of the job's key")
     finally:
         fleet.environment = original
+
+
+@pytest.mark.full
+def test_dask_accepts_only_peers_that_have_the_jobs_key():
+    distributed = pytest.importorskip("distributed")
+    from loggos.jobs.engines.dask_fleet import job_security
+
+    async def connect_with(*keys: bytes) -> list[bool]:
+        options = {"host": "127.0.0.1", "port": 0, "dashboard_address": "127.0.0.1:0", "dashboard": False}
+        async with distributed.Scheduler(security=job_security(b"this job"), **options) as scheduler:
+            admitted = []
+            for key in keys:
+                arguments = job_security(key).get_connection_args("client")
+                arguments["ssl_context"].verify_mode = ssl.CERT_NONE  # so that the scheduler decides
+                try:
+                    await (await distributed.comm.connect(scheduler.address, timeout=5, **arguments)).close()
+                    admitted.append(True)
+                except OSError:
+                    admitted.append(False)
+            return admitted
+
+    assert asyncio.run(connect_with(b"this job", b"another job")) == [True, False]
+
+
+@pytest.mark.full
+@pytest.mark.process
+def test_a_submitted_job_reads_a_topic(fleet, tmp_path):
+    with fleet.cluster.connect() as cluster:
+        cluster.topic("to-sort", str).send_all(["b", "c", "a"])
+        command = [
+            sys.executable,
+            "-m",
+            "loggos",
+            "job",
+            "submit",
+            "sort",
+            "--input=topic://to-sort",
+            "--output=loggos:///sorted",
+        ]
+        subprocess.run(
+            [*command, *SMALL], env={**fleet.environment, "LOGGOS_JOBS": str(tmp_path)}, timeout=DEADLINE_S, check=True
+        )
+        assert b"".join(cluster.fs.cat("/sorted/part-*").values()).split() == [b"a", b"b", b"c"]
 
 
 def test_every_id_has_a_valid_workload_of_its_own():

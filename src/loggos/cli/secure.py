@@ -120,6 +120,7 @@ def rotate_ca(
     else:
         print("The cluster trusts two CAs. Run `loggos secure update-profile` for every profile, write the settings of other")
         print("clients again with `loggos client-config`, and restart the clients. Then run `loggos secure rotate-ca --finish`.")
+        print("Tasks of the fleet are clients too: before that, update each service, for example by changing a variable.")
 
 
 @secure_app.command("update-profile")

@@ -128,6 +128,7 @@ def _spec(ledger: Ledger, name: str, code: tuple[str, ...], urls: list[str], set
         return replace(spec, code=code, settings=replace(spec.settings, **{each: getattr(requested, each) for each in settings}))
     check_output_absent(FsDirectory(output))
     parent = str(jobs_directory()) if output.startswith("memory://") else output.rpartition("/")[0] or "/"
+    parent = "loggos:///" if parent == "loggos://" else parent  # the root directory, in a URL without an address
     work = posixpath.join(parent, f"_loggos-{ledger.job}-{secrets.token_hex(3)}")
     return JobSpec(ledger.job, name, code, tuple(inputs), output, work, requested)
 

@@ -1,4 +1,4 @@
-"""A task that writes a znode, a file and a record with clients that take no arguments, before and after it is told to go on.
+"""A task that writes a znode, a file and a record with clients that take no arguments, twice, the second time once the file `go` exists.
 
 It leaves what happened to each write in DIRECTORY/before-TASK and DIRECTORY/after-TASK, as JSON.
 """

@@ -12,6 +12,8 @@ import hmac
 import logging
 import os
 import sys
+import threading
+import time
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import Any, Final, NoReturn
@@ -44,9 +46,8 @@ def job_security(job_key: bytes) -> Any:
     """Return Dask's TLS settings for a job. All holders of its key derive the same certificate, and trust no other."""
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(job_key, b"dask tls", "sha256"))
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Loggos job")])
-    builder = x509.CertificateBuilder(
-        name, name, key.public_key(), 1, *(datetime(year, 1, 1, tzinfo=UTC) for year in (2000, 2999))
-    )
+    builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key()).serial_number(1)
+    builder = builder.not_valid_before(datetime(2000, 1, 1, tzinfo=UTC)).not_valid_after(datetime(2999, 1, 1, tzinfo=UTC))
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     certificate = builder.sign(key, None).public_bytes(serialization.Encoding.PEM).decode()
     private = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
@@ -105,39 +106,30 @@ def run_worker(threads: int, memory_bytes: int) -> NoReturn:
     """
     dask.config.set(_SETTINGS)
     logging.getLogger("distributed").setLevel(logging.ERROR)
+    job = _own_job()
     with closing(ClusterBackend(task_cluster())) as backend:
-        # Unlike `asyncio.run`, this does not wait for the threads of the attempts.
-        asyncio.new_event_loop().run_until_complete(_serve_one_coordinator(backend, _own_job(), threads, memory_bytes))
+        while not (note := backend.read_note(job, SCHEDULER_NOTE)):
+            time.sleep(FOLLOW_INTERVAL_S)
+        serving = _serve(note.partition(" ")[2], threads, memory_bytes)
+        worker = threading.Thread(target=asyncio.run, args=(serving,), name="loggos-dask-worker", daemon=True)
+        worker.start()
+        while worker.is_alive() and backend.read_note(job, SCHEDULER_NOTE) in ("", note):
+            time.sleep(FOLLOW_INTERVAL_S)
     sys.stderr.flush()
     os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
 
 
-async def _serve_one_coordinator(backend: ClusterBackend, job: str, threads: int, memory_bytes: int) -> None:
-    async def note_other_than(known: str) -> str:
-        while True:
-            if (note := await asyncio.to_thread(backend.read_note, job, SCHEDULER_NOTE)) not in ("", known):
-                return note
-            await asyncio.sleep(FOLLOW_INTERVAL_S)
-
-    async def work(scheduler: str) -> None:
-        host, port = _own_address()
-        worker = distributed.Worker(
-            scheduler,
-            host=host,
-            port=port,
-            nthreads=threads,
-            memory_limit=memory_bytes,
-            security=job_security(delivered_key()),
-            dashboard=False,
-            dashboard_address=_HTTP_ADDRESS,
-        )
-        await worker
-        await worker.finished()
-
-    note = await note_other_than("")
-    ends = [asyncio.ensure_future(note_other_than(note)), asyncio.ensure_future(work(note.partition(" ")[2]))]
-    done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-    for each in done:
-        if (error := each.exception()) is not None and not isinstance(error, OSError | RuntimeError):  # Dask's, for a lost peer
-            raise error
-    await asyncio.sleep(FOLLOW_INTERVAL_S)  # so that a scheduler that refuses this worker is not tried without a pause
+async def _serve(scheduler: str, threads: int, memory_bytes: int) -> None:
+    """Work for the scheduler at this address until the connection to it ends."""
+    host, port = _own_address()
+    worker = await distributed.Worker(
+        scheduler,
+        host=host,
+        port=port,
+        nthreads=threads,
+        memory_limit=memory_bytes,
+        security=job_security(delivered_key()),
+        dashboard=False,
+        dashboard_address=_HTTP_ADDRESS,
+    )
+    await worker.finished()
