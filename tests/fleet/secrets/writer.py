@@ -1,4 +1,4 @@
-"""A task that writes a znode, a file and a record with clients that take no arguments, twice, the second time once the file `go` exists.
+"""A task that writes with clients that take no arguments: once at its start, and again when DIRECTORY/go exists.
 
 It leaves what happened to each write in DIRECTORY/before-TASK and DIRECTORY/after-TASK, as JSON.
 """
