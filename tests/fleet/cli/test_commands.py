@@ -7,6 +7,7 @@ import zipfile
 
 import pytest
 
+from loggos.client.fleet.api import FleetClient
 from tests.fleet.cli.kit import Commands
 from tests.fleet.running import DEADLINE_S, running_fleet, wait_for
 
@@ -121,7 +122,10 @@ def test_a_route_brings_the_proxy_and_reads_outlast_the_quorum(capfd, tmp_path, 
         assert "proxy: created" in result.out and "The proxy serves web.test at" in result.out
         assert len(fleet.ready("proxy", 3)) == len(fleet.ready("web", 3)) == 3
 
-        fleet.cluster.faults.kill(1)
+        with FleetClient(fleet.hosts.partition(",")[0], fleet.api.profile) as api:
+            assert api.call("hello")["node"] == 1
+            fleet.cluster.faults.kill(1)
+            wait_for(lambda: api.call("hello", retry_s=DEADLINE_S)["node"] != 1, "the move to another agent")
         wait_for(lambda: "The agent of node 1 does not respond" in loggos("fleet", "why", "web", *options, code=None).text)
         fleet.cluster.faults.kill(2)
         assert "web service" in wait_for(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -215,7 +215,7 @@ def stop(
             api.call("fleet.show", name=name)  # A mistyped name should stop nothing.
         for name in names:
             api.call("fleet.stop", name=name, is_removed=remove)
-        is_done = lambda status: not remove and status.state != "stopping"
+        is_done: Callable[[Status], bool] = lambda status: not remove and status.state != "stopping"
         remaining = [each for each in watch(api, [] if detach else names, is_done, timeout_s, None) if not is_done(each)]
         unfinished = names if detach else [each.name for each in remaining]
         states = {name: "stopping" if name in unfinished else "removed" if remove else "stopped" for name in names}

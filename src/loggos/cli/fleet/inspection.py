@@ -232,7 +232,7 @@ def logs(
 
 def _existing_output(api: FleetClient, name: str, **arguments: int) -> Iterator[Logs]:
     """Yield what tasks had written at the first call, so that this ends even while they write faster than it reads."""
-    latest = read_logs(api, name, **arguments)
+    latest = read_logs(api, name, None, **arguments)
     owed = {(each.task, each.stream): each.remaining for each in latest.output}
     yield latest
     while any(owed.get((each.task, each.stream), 0) > 0 for each in latest.output):

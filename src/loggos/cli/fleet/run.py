@@ -133,7 +133,7 @@ def parsed(option: str, parse: Callable[[object], T], value: object) -> T:
 
 def _environment(words: Sequence[str]) -> Pairs:
     """Return the variables of --env. One without a value has the one that it has here."""
-    variables = {}
+    variables: dict[str, str] = {}
     for word in words:
         name, has_value, value = word.partition("=")
         if not has_value and name not in os.environ:

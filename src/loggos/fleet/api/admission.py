@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from loggos.fleet.api.calls import Call, FleetApiError, FleetRight
@@ -13,7 +13,7 @@ from loggos.fleet.workloads import WorkloadSpec
 from loggos.security.access import AccessControl
 
 # The key of a fleet file, the field of Resources and of NodeOffer, and how an amount is written.
-_RESOURCES: Final = (
+_RESOURCES: Final[tuple[tuple[str, str, Callable[[int], str]], ...]] = (
     ("cpu", "cpu_milli", lambda milli: f"{milli / 1000:g} cores"),
     ("memory", "memory_mib", lambda mib: f"{mib:,} MiB"),
     ("gpus", "gpus", lambda count: f"{count} GPUs"),

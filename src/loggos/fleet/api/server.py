@@ -163,13 +163,13 @@ class FleetApiServer:
     async def _hello(self, call: Call, _: Arguments) -> dict[str, Any]:
         """Tell a client which other agents it can turn to, where the token is, and which routes this release has."""
         config = self._context.config
-        peers = config.peer_addresses()
+        neighbours = {int(node) for node, (host, _) in config.peer_addresses().items() if host == config.own_address[0]}
         agents = []
         for registration in self._context.members.registrations:
             if registration.kind != AGENT or registration.is_fenced:
                 continue
             # Without users, an agent's address is on loopback, and means something else on another machine.
-            is_reachable = self._access.is_enabled or peers.get(registration.node, ("",))[0] == config.own_address[0]
+            is_reachable = self._access.is_enabled or registration.node in neighbours
             agents += [each.at for each in registration.addresses if each.protocol == PROTOCOL and is_reachable]
         token_file = "" if self._access.is_enabled else str(self._directory / TOKEN_FILE)
         return {"node": config.id, "agents": agents, "token_file": token_file, "routes": sorted(self.routes)}
