@@ -263,7 +263,7 @@ def test_a_node_whose_directory_cannot_be_made_is_one_line(tmp_path: Path) -> No
 
 
 def test_two_real_nodes_go_on_without_the_third(tmp_path: Path) -> None:
-    words = ("--data", str(tmp_path / "data"), "--base-port", str(base_port()))
+    words = ("--no-fleet", "--data", str(tmp_path / "data"), "--base-port", str(base_port()))
     with running(tmp_path, *words) as (process, _):
         process.terminate()
         assert process.wait(DEADLINE_S) == EXIT_OK
@@ -316,7 +316,7 @@ def test_a_killed_up_leaves_nothing_behind(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGTERM, signal.SIGINT])
 def test_what_ends_a_command_ends_up_in_order(tmp_path: Path, number: signal.Signals) -> None:
-    with running(tmp_path, "--ephemeral", "--base-port", str(base_port())) as (process, _):
+    with running(tmp_path, "--no-fleet", "--ephemeral", "--base-port", str(base_port())) as (process, _):
         nodes = nodes_of(process)
         process.send_signal(number)
         assert process.wait(DEADLINE_S) == EXIT_OK
@@ -325,7 +325,10 @@ def test_what_ends_a_command_ends_up_in_order(tmp_path: Path, number: signal.Sig
 
 
 def test_without_its_terminal_it_goes_on_if_it_was_told_to(tmp_path: Path) -> None:
-    with running(tmp_path, "--ephemeral", "--base-port", str(base_port()), ignore=signal.SIGHUP) as (process, described):
+    with running(tmp_path, "--no-fleet", "--ephemeral", "--base-port", str(base_port()), ignore=signal.SIGHUP) as (
+        process,
+        described,
+    ):
         assert process.stderr is not None
         os.killpg(process.pid, signal.SIGHUP)
         os.kill(described["nodes"][2]["pid"], signal.SIGKILL)
@@ -335,7 +338,7 @@ def test_without_its_terminal_it_goes_on_if_it_was_told_to(tmp_path: Path) -> No
 
 
 def test_status_of_any_node_is_that_of_the_cell(tmp_path: Path) -> None:
-    with running(tmp_path, "--ephemeral", "--base-port", str(base_port())) as (_, description):
+    with running(tmp_path, "--no-fleet", "--ephemeral", "--base-port", str(base_port())) as (_, description):
         addresses = [node["zookeeper"] for node in description["nodes"]]
         for address in addresses:
             answers = eventually(
