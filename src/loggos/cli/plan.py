@@ -1,7 +1,8 @@
 """`loggos plan`: the commands make, advise, observe, fit and forecast.
 
 This module handles files, prompts and output; the logic is in `planner/`. The exit code is 0 if there is a plan, 1 if no plan
-satisfies the intent (the user's file of load, latency and availability targets), and 2 for invalid input.
+satisfies the intent (the user's file of load, latency and availability targets) or a running cluster could not absorb the loss
+of a node, and 2 for invalid input.
 """
 
 from __future__ import annotations
@@ -16,7 +17,15 @@ import typer
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.cli.exit_codes import warn
-from loggos.cli.framework import JsonOption, command_group
+from loggos.cli.framework import (
+    DEFAULT_CLUSTER,
+    ClusterOption,
+    CommandLineCluster,
+    JsonOption,
+    command_group,
+    current_profile,
+    names_cluster,
+)
 from loggos.cli.json_values import dumps_finite
 from loggos.cli.plan_data import (
     DAY_S,
@@ -44,6 +53,7 @@ if TYPE_CHECKING:
 plan_app = command_group("Size a cluster, forecast its load, and choose services for an application.")
 
 MONTH_S = 365.25 * 86_400 / 12
+LOAD_FACTOR = 2.0
 SEED = 1  # for the simulated futures, so that the same data always give the same plan
 SeriesOption = Annotated[str | None, typer.Option("--series", help="The series to use, if the data has several")]
 DataArgument = Annotated[str, typer.Argument(help="A table, Prometheus text, a saved API response, or a Prometheus URL")]
@@ -119,11 +129,15 @@ def make(
     per_node: Annotated[float | None, typer.Option(help="Without an intent: requests/s that saturate one machine")] = None,
     price: Annotated[float, typer.Option(help="Without an intent: monthly cost of one machine")] = 1.0,
     months: Annotated[float, typer.Option(help="Without an intent: months to plan ahead")] = 6.0,
-    force: Annotated[bool, typer.Option(help="Forecast beyond twice the history")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    load: Annotated[float | None, typer.Option(help="With --cluster: predict CPU at this times the load [default: 2]")] = None,
+    force: Annotated[bool, typer.Option(help="Forecast beyond twice the history, or twice the load")] = False,
     as_json: JsonOption = False,
     sample: SampleOption = False,
 ) -> None:
-    """Size a cluster from a file of load and targets (the intent): node type and count, voters, partitions and cost.
+    """Size a cluster from a file of load and targets (the intent), or from the history of a running cluster.
+
+    Example: loggos plan make --cluster 127.0.0.1:2181
 
     Example: loggos plan make --sample > intent.toml
 
@@ -136,20 +150,59 @@ def make(
         print(SAMPLE_INTENT, end="")
         return
     check_report(report)
-    text, where = intent_text(intent, per_node, price, months)
     measured = DataSource(data or "", query, days, step_s, token, user, csv or ())
+    has_input = any(each is not None for each in (intent, per_node, data, series, every)) or bool(measured.server_options)
+    if has_input and (isinstance(cluster, CommandLineCluster) or load is not None):
+        raise InputError("--cluster and --load plan from the cluster's own history: leave out the intent and the data")
+    if not has_input and (names_cluster(cluster) or load is not None or current_profile() is not None):
+        raise typer.Exit(make_from_cluster(cluster, months, LOAD_FACTOR if load is None else load, force, report, as_json))
+    text, where = intent_text(intent, per_node, price, months)
     if data is None and measured.server_options:
         raise InputError(f"{measured.server_options}: only for a Prometheus server: pass --data http://HOST:PORT, or remove it")
     if data is None and (series is not None or every is not None or force):
         option = "--series" if series is not None else "--every" if every is not None else "--force"
         raise InputError(f"{option}: only for the forecast of measured data: name them with --data, or leave that out")
+    raise typer.Exit(
+        make_from_intent(text, where, measured if data is not None else None, series, every, per_node, force, report, as_json)
+    )
+
+
+def make_from_cluster(cluster: str, months: float, load: float, force: bool, report: Path | None, as_json: bool) -> int:
+    """Print the plan for a running cluster, and return the exit code."""
+    from loggos.app.fleet.capacity import report as of_cluster
+    from loggos.cli.fleet.plan import plan_cluster, show_report
+    from loggos.cli.fleet.text import print_json
+
+    plan = plan_cluster(cluster, months, load, force)
+    described = of_cluster.report(plan)
+    if report is not None:
+        save_report(described, report)
+    if as_json:
+        print_json(plan)
+    else:
+        show_report(described)
+    return 0 if plan.fits else 1
+
+
+def make_from_intent(
+    text: str,
+    where: str,
+    measured: DataSource | None,
+    series: str | None,
+    every: str | None,
+    per_node: float | None,
+    force: bool,
+    report: Path | None,
+    as_json: bool,
+) -> int:
+    """Print the plan for the intent `text`, with the forecast of the `measured` load if there is one. Return the exit code."""
     from loggos.planner.plan.intent import parse
     from loggos.planner.plan.make import Refusal, plan_text
     from loggos.planner.plan.quick_intent import describe_assumptions
     from loggos.planner.report import json_output, of_plan
 
     peak, source, outlook, today = None, "", None, None
-    if data is not None:
+    if measured is not None:
         wanted = parse(text, where)
         found = load_observation(measured, as_json)
         ahead_s = (max(wanted.horizon_months * MONTH_S, DAY_S), wanted.lead_time_days * DAY_S)
@@ -165,7 +218,7 @@ def make(
         print(dumps_finite(json_output.plan_to_dict(answer)))
     else:
         show_plan(answer, outlook)
-    raise typer.Exit(1 if isinstance(answer, Refusal) else 0)
+    return 1 if isinstance(answer, Refusal) else 0
 
 
 def intent_text(intent: Path | None, per_node: float | None, price: float, months: float) -> tuple[str, str]:
@@ -180,7 +233,8 @@ def intent_text(intent: Path | None, per_node: float | None, price: float, month
     if intent is None and per_node is not None:
         return quick_intent(per_node, price, months), "--per-node"
     raise InputError(
-        "name the intent with --intent FILE (--sample prints one to begin with), or the capacity of one machine with --per-node"
+        "name the intent with --intent FILE (--sample prints one to begin with), or the capacity of one machine with --per-node,"
+        " or a running cluster with --cluster"
     )
 
 

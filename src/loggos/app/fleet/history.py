@@ -11,6 +11,7 @@ from loggos.base.limits import METRICS_AGE_MS_MAX
 from loggos.fleet.agent.autoscaler import DATA, Autoscaler
 from loggos.fleet.history.api import HistoryApi
 from loggos.fleet.history.archive import FILES_KEPT, Archiver
+from loggos.fleet.history.forecasts import PlanApi
 from loggos.fleet.history.recorder import Recorder
 from loggos.fleet.history.sampler import Reading
 from loggos.fleet.history.series import ALL_FILES, Key, Scope
@@ -48,7 +49,7 @@ def history_components(
         await files.in_thread(lambda stored: stored.add_to_series(path, content, FILES_KEPT))
 
     archivers = [Archiver(agent, recorder, upload)] if "files" in agent.config.services else []
-    return [recorder, HistoryApi(agent), Autoscaler(agent), *archivers]
+    return [recorder, HistoryApi(agent), PlanApi(agent, directory), Autoscaler(agent), *archivers]
 
 
 class DataMetrics(BaseLogListener):

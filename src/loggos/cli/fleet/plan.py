@@ -1,0 +1,61 @@
+"""`loggos plan make --cluster`: reads the cluster's usage, prints the plan, and has the cluster keep its forecast."""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import TYPE_CHECKING
+
+from loggos.app.fleet.capacity.plan import ClusterPlan, make_plan
+from loggos.app.fleet.capacity.usage import read_usage
+from loggos.base.errors import InputError
+from loggos.cli.fleet.connect import fleet_client
+from loggos.cli.fleet.text import styled, table, wrapped
+from loggos.client.admin_api import AdminError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.planner.fit.fit import RANGE_FACTOR
+from loggos.planner.report.blocks import BulletList, Paragraph, Report, Table
+
+if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
+
+
+def plan_cluster(cluster: str, months: float, load: float, force: bool) -> ClusterPlan:
+    """Return the plan for a running cluster. Raises InputError for an invalid option, and what `FleetClient.call` raises."""
+    if not 0 < months <= 24:
+        raise InputError(f"--months {months:g}: must be above 0 and at most 24")
+    if not 0 < load <= 1000:
+        raise InputError(f"--load {load:g}: must be a factor above 0 and at most 1000, such as 2")
+    if load > RANGE_FACTOR and not force:
+        raise InputError(f"--load {load:g}: a prediction is valid up to {RANGE_FACTOR:g} times the measured load; or add --force")
+    with fleet_client(cluster) as api:
+        plan = make_plan(read_usage(api), ceil(months * 365.25 / 12), load, force=force)
+        _keep(api, plan)
+    return plan
+
+
+def _keep(api: FleetClient, plan: ClusterPlan) -> None:
+    if peaks := plan.checkpoints():
+        try:
+            is_kept = api.call("plan.keep", peaks=peaks)
+        except (AdminError, ConnectError, OutcomeUnknown) as error:
+            plan.notes.append(f"The cluster did not confirm that it keeps this forecast: {error}.")
+        else:
+            which = "this forecast" if is_kept else "the first forecast of each day"
+            plan.notes.append(f"The cluster keeps {which}, and later plans show it against what happened.")
+
+
+def show_report(report: Report) -> None:
+    """Print a report without its charts."""
+    print(wrapped(report.answer))
+    for section in report.sections:
+        print(f"\n{styled(section.title, bold=True)}")
+        for block in section.blocks:
+            match block:
+                case Paragraph(text):
+                    print(wrapped(text, "  "))
+                case BulletList(lines):
+                    print("\n".join(wrapped(line, "  - ") for line in lines))
+                case Table(columns, rows):
+                    print("\n".join(f"  {line}" for line in table(columns, rows)))
+        if section.note:
+            print(styled(wrapped(section.note, "  "), dim=True))
