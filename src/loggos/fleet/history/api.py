@@ -79,7 +79,7 @@ class HistoryApi:
         samples, missing = await latest_samples(self._context)
         values: dict[Scope, dict[str, dict[str, float]]] = {scope: {} for scope in UNITS}
         for key, value in sorted(merge_samples(samples.values()).items()):
-            if _is_visible(call.principal, key.scope, key.name):
+            if is_visible(call.principal, key.scope, key.name):
                 values[key.scope].setdefault(key.name, {})[key.metric] = value
         return CurrentUse(self._now_s(), self._context.section.sample_s, list(samples), missing, values)
 
@@ -93,7 +93,7 @@ class HistoryApi:
                 merged.add(page)
                 await asyncio.sleep(0)  # the agent's heartbeats and leases must not wait for a long query
             series = merged.series(list(dict.fromkeys(query.metrics or UNITS[query.scope])))
-        visible = [one for one in series if _is_visible(call.principal, one.scope, one.name)]
+        visible = [one for one in series if is_visible(call.principal, one.scope, one.name)]
         return History(selection.start_s, selection.end_s, selection.step_s, sample_s, list(pages), missing, visible)
 
     async def _pages(self, node: int, selection: Selection) -> list[Page]:
@@ -129,7 +129,8 @@ def select(query: Query, now_s: int, sample_s: int) -> Selection:
     return Selection(query.scope, query.names, metrics, resolution, start_s - start_s % step_s, end_s, step_s)
 
 
-def _is_visible(principal: Principal, scope: Scope, name: str) -> bool:
+def is_visible(principal: Principal, scope: Scope, name: str) -> bool:
+    """Return whether a user who may view the fleet may see the series of this name."""
     if scope == "service":
         return allows(principal, FleetRight.VIEW, name)
     if scope in ("topic", "group"):

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 DIRECTORY: Final = "/fleet/history"
 FILES_KEPT: Final = 5 * 366  # per node; a file of 500 series has about 200 KiB
-CHECK_SAMPLES: Final = 60  # between two checks for a day to copy
+CHECK_SAMPLES: Final = 12  # between two checks for a day to copy
 
 Upload = Callable[[str, bytes], Awaitable[None]]  # writes a file, and keeps only the last FILES_KEPT names in its directory
 

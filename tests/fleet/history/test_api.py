@@ -1,0 +1,30 @@
+"""Who sees which series, and how values are printed."""
+
+import pytest
+
+from loggos.cli.fleet.usage import format_value
+from loggos.fleet.history.api import is_visible
+from loggos.security.grants import Grant, Operation, Principal, ResourceType
+
+
+def test_a_user_sees_the_nodes_and_only_the_services_and_topics_that_it_may_describe():
+    grants = tuple(
+        Grant("user:ada", resource, "shop", Operation.DESCRIBE) for resource in (ResourceType.FLEET, ResourceType.TOPIC)
+    )
+    user = Principal("ada", grants=grants)
+    asked = [("node", "1"), ("service", "shop"), ("service", "bank"), ("topic", "shop"), ("topic", "bank"), ("group", "shop")]
+    assert [one for one in asked if is_visible(user, *one)] == [("node", "1"), ("service", "shop"), ("topic", "shop")]
+
+
+@pytest.mark.parametrize(
+    ("value", "unit", "text"),
+    [
+        (0, "bytes", "0B"),
+        (1_536, "bytes/s", "1.5K/s"),
+        (2**52, "bytes", "4096T"),
+        (0.0123, "s", "12.3ms"),
+        (1e6, "records", "1000000"),
+    ],
+)
+def test_values_are_short(value, unit, text):
+    assert format_value(value, unit) == text
