@@ -72,6 +72,20 @@ def test_a_schedule_that_was_applied_while_the_clock_was_ahead_runs() -> None:
     assert start_due_runs(world, timetable, -50.5, -50, -49) == [-50, -49]
 
 
+@pytest.mark.parametrize("behind_ms", [0, 50, 600_000])
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_a_changed_or_resumed_schedule_makes_up_for_nothing(behind_ms: int, is_resumed: bool) -> None:
+    """Not even if the scheduling agent's clock is behind the leader's, which stamps the change (kubernetes#63371)."""
+    world, timetable = hourly()
+    assert start_due_runs(world, timetable, 1) == [1]
+    if is_resumed:
+        world.do(Stop("job"))
+    world.pass_time((150 if is_resumed else 110) * 60_000)
+    world.apply(batch(cron="0 * * * *" if is_resumed else "30 * * * *"))
+    for each in timetable, Timetable(world.machine):
+        assert each.plan(WALL_MS + world.now_ms - behind_ms) == ([], WALL_MS + (180 if is_resumed else 150) * 60_000)
+
+
 def test_two_schedulers_start_a_run_once() -> None:
     world, timetable = hourly()
     [command], _ = timetable.plan(WALL_MS + HOUR_MS)

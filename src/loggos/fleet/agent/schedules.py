@@ -77,6 +77,7 @@ class _Outlook:
     """While its workload has this term, a schedule has no due time after `after_ms` and before `due_ms`."""
 
     term: int
+    scheduled_wall_ms: int
     after_ms: int
     due_ms: int | None
 
@@ -105,19 +106,22 @@ class Timetable:
 
     def _outlook(self, workload: Workload, now_ms: int) -> _Outlook:
         known = self._outlooks.get(workload.name)
-        if known is not None and known.after_ms > now_ms:
+        if known is not None and (known.after_ms > now_ms or known.scheduled_wall_ms != workload.scheduled_wall_ms):
             known = None
         if known is not None and known.term == workload.term and (known.due_ms is None or now_ms < known.due_ms):
             return known
         # A time in the future was recorded while a clock was ahead. Waiting for it would silence the schedule (F9).
         recorded = [workload.scheduled_wall_ms, *(run.due_wall_ms for run in self._tables.runs_of(workload.name))]
         past = [each for each in (*recorded, workload.due_wall_ms) if 0 < each <= now_ms]
-        after_ms = max(past, default=known.after_ms if known else now_ms)
+        first_seen_ms = known.after_ms if known else now_ms
+        if workload.scheduled_wall_ms > now_ms and not workload.due_wall_ms:
+            past.append(first_seen_ms)  # or a clock behind the leader's would count from a run of the previous schedule
+        after_ms = max(past, default=first_seen_ms)
         spec = self._tables.spec_of(workload)
         if problem := check_cron(spec.cron, spec.zone):  # for example, because this node lacks the zone
             logger.error("cannot start the runs of %s: %s", workload.name, problem)
-            return _Outlook(workload.term, after_ms, None)
-        return _Outlook(workload.term, after_ms, next_due(spec.cron, spec.zone, after_ms))
+        due_ms = None if problem else next_due(spec.cron, spec.zone, after_ms)
+        return _Outlook(workload.term, workload.scheduled_wall_ms, after_ms, due_ms)
 
 
 class Schedules:

@@ -146,6 +146,7 @@ class WorkloadHandlers(RevisionSteps):
             is_stopped=False,
             is_removed=False,
             stable=workload.stable if can_revert else 0,
+            due_wall_ms=0,
             scheduled_wall_ms=stamps.wall_ms if spec.cron else 0,
         )
 
