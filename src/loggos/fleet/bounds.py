@@ -30,6 +30,7 @@ LIST_ITEMS_MAX: Final = 32  # routes, secrets, roles, constraints, or the inputs
 AMOUNT_MAX: Final = 2**40  # of a resource or of milliseconds, so that sums stay within 64 bits
 GPUS_MAX: Final = 64  # of a node; each has a number in `Task.devices`
 
+LEASE_MS_MIN: Final = 1_000  # two thirds of a lease must span the 300 ms between an agent's heartbeats, with time to spare
 BACKOFF_FIRST_MS: Final = 1_000
 BACKOFF_MAX_MS: Final = 30_000  # so that a service is back within half a minute of a repair
 

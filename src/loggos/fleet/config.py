@@ -6,8 +6,11 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX
+
 API: Final = "fleet"  # the protocol under which an agent publishes the address of its API
 BUILT_IN_LABELS: Final = ("node", "rack", "zone", "region")  # taken from the node's id and its [place]
+LABELS_BYTES_MAX: Final = OFFER_BYTES_MAX // 2  # with the taints; the rest of an offer has the host and the built-in labels
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 NonNegative = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -26,9 +29,9 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Who starts the runner: the node's agent, or something else that runs `loggos runner`, such as systemd."""
     cpu: Annotated[float, msgspec.Meta(ge=0, le=100_000)] = 0.0
     """The cores that tasks may reserve. 0 means those of the machine or its cgroup, less a reservation for the node."""
-    memory_mib: NonNegative = 0
+    memory_mib: Annotated[int, msgspec.Meta(ge=0, le=AMOUNT_MAX)] = 0
     """The memory that tasks may reserve. 0 means that of the machine or its cgroup, less a reservation for the node."""
-    gpus: NonNegative = 0
+    gpus: Annotated[int, msgspec.Meta(ge=0, le=GPUS_MAX)] = 0
     """The number of GPUs that tasks may reserve."""
     labels: dict[str, str] = {}
     """Labels that placement constraints can refer to. The labels node, rack, zone and region come from `id` and [place]."""
@@ -50,6 +53,8 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(
                 f"fleet.task_ports is {list(self.task_ports)}: write a first and a last port, such as [12000, 19999]"
             )
+        if len(msgspec.msgpack.encode((list(self.labels.items()), self.taints))) > LABELS_BYTES_MAX:
+            raise ValueError(f"fleet.labels and fleet.taints have more than {LABELS_BYTES_MAX} bytes: use fewer or shorter ones")
         for name in BUILT_IN_LABELS:
             if name in self.labels:
                 raise ValueError(f"fleet.labels has {name}, which comes from the node's id or [place]: remove it")

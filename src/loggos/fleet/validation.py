@@ -8,7 +8,16 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.bounds import AMOUNT_MAX, COMMAND_ROWS_MAX, COUNT_MAX, GPUS_MAX, LIST_ITEMS_MAX, NAME_CHARS_MAX, SPEC_BYTES_MAX
+from loggos.fleet.bounds import (
+    AMOUNT_MAX,
+    COMMAND_ROWS_MAX,
+    COUNT_MAX,
+    GPUS_MAX,
+    LEASE_MS_MIN,
+    LIST_ITEMS_MAX,
+    NAME_CHARS_MAX,
+    SPEC_BYTES_MAX,
+)
 from loggos.fleet.constraints import constraint_problem
 from loggos.fleet.workloads import DEFAULT_QUEUE, READY_TCP, Kind, QueueSpec, Signal, WorkloadSpec
 
@@ -63,7 +72,7 @@ def _number_problems(spec: WorkloadSpec) -> Iterator[str]:
         (spec.resources, ("cpu_milli", "memory_mib", "processes_max", "cpu_limit_milli"), 0, AMOUNT_MAX),
         (spec.resources, ("gpus",), 0, GPUS_MAX),
         (spec.timing, ("start_ms", "drain_ms", "stop_ms", "replace_ms", "run_ms"), 0, AMOUNT_MAX),
-        (spec.timing, ("lease_ms",), int(spec.is_exclusive), AMOUNT_MAX),
+        (spec.timing, ("lease_ms",), LEASE_MS_MIN if spec.is_exclusive else 0, AMOUNT_MAX),
         (spec, ("count", "retries"), 0, COUNT_MAX),
         (spec, ("port",), 0, 65_535),
         (spec, ("priority",), -AMOUNT_MAX, AMOUNT_MAX),

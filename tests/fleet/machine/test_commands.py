@@ -21,7 +21,7 @@ from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import FleetNode, TaskState
 from loggos.fleet.workloads import Autoscale, Code, LabelConstraint, QueueSpec, Resources, SecretRef, Signal
 from tests.base.machine_suite import CHECKS, Check
-from tests.fleet.machine.world import OFFER, World, batch, service
+from tests.fleet.machine.world import OFFER, TIMING, World, batch, service
 
 
 def any_command() -> st.SearchStrategy[bytes]:
@@ -72,6 +72,7 @@ def rejection(world: World, command: Command) -> str:
         ({"cron": "* * * * *"}, "only a task"),
         ({"queue": "q"}, "no queue 'q'"),
         ({"secrets": (SecretRef("db"),)}, "no secret 'db'"),
+        ({"is_exclusive": True, "timing": replace(TIMING, lease_ms=500)}, "lease_ms is 500"),
         ({"routes": ("SHOP.example",)}, "belongs to the service shop"),
         ({"parent": "shop"}, "its parent"),
     ],
@@ -103,6 +104,16 @@ def test_a_route_is_free_only_when_no_revert_can_bring_it_back() -> None:
     assert "belongs to" in rejection(world, other)
     world.run(8)
     world.do(other)
+    assert "belongs to" in rejection(world, Revert("api"))
+
+
+def test_one_apply_can_move_a_route() -> None:
+    world = World()
+    world.apply(service(routes=("x",)), ticks=3)
+    moved = service(), service("other", routes=("x",))
+    assert "belongs to" in rejection(world, Apply((service(command="serve 2", routes=("x",)), moved[1])))
+    world.apply(*moved)
+    world.apply(*moved, ticks=8)
     assert "belongs to" in rejection(world, Revert("api"))
 
 

@@ -93,20 +93,22 @@ class WorkloadHandlers(RevisionSteps):
         return replace(spec, secrets=secrets)
 
     def _check_routes(self, specs: Sequence[WorkloadSpec]) -> None:
-        """Reject a route of another service. A rollout may be reverted, so the routes of a stable revision count too."""
+        """Reject a route of another service. A rollout may be reverted, so the routes of a stable revision count too.
+
+        Services that change together may pass routes on. If one is then reverted, both have the route, and the proxy chooses.
+        """
         if not any(spec.routes for spec in specs):
             return
         changing = {spec.name for spec in specs}
         owners: dict[str, str] = {}
         for workload in self.workloads:
-            numbers = (workload.stable,) if workload.name in changing else (workload.stable, workload.revision)
-            for number in numbers if not workload.is_stopped else ():
+            for number in () if workload.is_stopped or workload.name in changing else (workload.stable, workload.revision):
                 routes = self.revisions[workload.name, number].spec.routes if number else ()
                 owners.update((route.lower(), workload.name) for route in routes)
         for spec in specs:
             for route in spec.routes:
                 if (owner := owners.setdefault(route.lower(), spec.name)) != spec.name:
-                    advice = f"first stop {owner}, or roll it out without the route"
+                    advice = f"stop {owner}, or apply it without the route in the same file"
                     raise CommandRejectedError(f"{spec.name}: the route {route} belongs to the service {owner}: {advice}")
 
     def _apply_spec(self, spec: WorkloadSpec, user: str, index: Index, stamps: Stamps) -> None:
