@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from loggos.base.events import NodeDrainChanged
+from loggos.fleet.bounds import OPEN_TASKS_MAX
 from loggos.fleet.commands import Evict, Report, SetSecret, StartRun, Stop
 from loggos.fleet.controller.plan import ENDED_RUNS_KEPT, ENDED_TASKS_KEPT, TEMPORARY_KEPT, TEMPORARY_KEPT_MS
 from loggos.fleet.table_rows import Cause, Exit, RunState, Task
@@ -121,3 +122,50 @@ def test_finished_rows_are_bounded() -> None:
         world.pass_time(1)
     world.run(1)
     assert len(machine.workloads) == TEMPORARY_KEPT + 1 and "run-0" not in machine.workloads
+
+
+def test_no_exclusive_run_starts_while_an_attempt_without_a_lease_may_still_run() -> None:
+    world = World()
+    world.apply(batch(command="work"), ticks=2)
+    world.silence(1)
+    world.run(22)
+    finish(world, world.open("job")[0], 0)
+    world.apply(batch(command="work", is_exclusive=True), ticks=3)
+    assert states(world) == [RunState.SUCCEEDED, RunState.FAILED]
+    assert "task 1 may still run on the silent node 1" in world.history("job")
+    world.join(1)
+    world.do(StartRun("job"))
+    world.run(2)
+    assert [task.run for task in world.open("job")] == [3]
+
+
+def test_skipped_runs_do_not_displace_the_run_that_they_waited_for() -> None:
+    world = World(1)
+    world.apply(batch(command="work", cron="* * * * *", is_exclusive=True))
+    for due_ms in range(1, 2 * ENDED_RUNS_KEPT):
+        world.do(StartRun("job", due_ms))
+        world.run(1)
+    finish(world, world.open("job")[0], 1)
+    world.run(1)
+    assert states(world) == [RunState.FAILED] + [RunState.SKIPPED] * ENDED_RUNS_KEPT and causes(world) == [Cause.EXITED]
+
+
+def test_a_long_run_is_kept_after_its_end_although_shorter_ones_began_later() -> None:
+    world = World(1)
+    world.apply(batch(command="work"), ticks=1)
+    for number in range(ENDED_RUNS_KEPT):
+        world.apply(batch(command=f"true {number}"), ticks=2)
+    finish(world, world.open("job")[0], 1)
+    world.run(1)
+    assert states(world)[0] is RunState.FAILED
+
+
+def test_tasks_that_were_rejected_by_a_full_fleet_are_created_later() -> None:
+    """Both fit on their own, and no row of the second changes when the first takes the last place."""
+    world = World(0)
+    for number in range(OPEN_TASKS_MAX - 1):
+        world.machine.tasks.put(Task(-number, "others", 1, 0))
+    world.watches[world.machine.tables.index(world.machine.tasks)].clear()
+    world.apply(batch("first"), batch("second"))
+    assert [world.propose(command).is_done for command in world.plan()] == [True, False]
+    assert world.wake_ms is not None

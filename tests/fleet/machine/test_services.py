@@ -290,3 +290,36 @@ def test_a_removed_service_leaves_no_rows() -> None:
     world.run(3)
     machine = world.machine
     assert not [*machine.workloads, *machine.revisions, *machine.tasks, *machine.changes]
+
+
+def test_a_node_that_returns_late_keeps_its_proxy() -> None:
+    """Its offer always precedes its adoptions, and a second proxy could not have the port."""
+    world = World()
+    world.apply(service(PROXY, is_on_every_node=True), ticks=3)
+    world.silence(3)
+    world.run(60)
+    world.join(3)
+    world.run(5)
+    assert [task.id for task in world.machine.tasks] == [task.id for task in world.serving(PROXY)] == [1, 2, 3]
+
+
+def test_a_reverted_proxy_ends_before_its_successor_needs_the_port() -> None:
+    world = World(1)
+    world.apply(service(PROXY, is_on_every_node=True), ticks=3)
+    world.apply(service(PROXY, "unready", is_on_every_node=True))
+    for _ in range(40):
+        world.run(1)
+        assert len(world.open(PROXY)) <= 1
+    assert [task.revision for task in world.serving(PROXY)] == [1]
+
+
+def test_a_service_on_every_node_returns_to_a_node_whose_drain_is_cancelled() -> None:
+    """(nomad#27529)"""
+    world = started(is_on_every_node=True)
+    for ticks in 0, 1, 2, 8:
+        world.event(NodeDrainChanged(1, is_draining=True))
+        world.control()
+        world.run(ticks)
+        world.event(NodeDrainChanged(1, is_draining=False))
+        world.run(6)
+        assert sorted(task.node for task in world.serving()) == [1, 2, 3]

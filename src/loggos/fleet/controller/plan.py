@@ -11,18 +11,18 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
 from loggos.base.state_machine import Command
-from loggos.fleet.bounds import COMMAND_ROWS_MAX
-from loggos.fleet.controller.commands import Doubt, EndDrain, Halt, Prune
+from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.controller.commands import CreateTasks, Doubt, EndDrain, Halt, Prune
 from loggos.fleet.controller.runs import RunPlanner, latest_attempts
 from loggos.fleet.controller.services import ServicePlanner
-from loggos.fleet.controller.step import Step
+from loggos.fleet.controller.step import RECHECK_MS, Step
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import RunState, Task, TaskState
+from loggos.fleet.table_rows import Run, RunState, Task, TaskState
 from loggos.fleet.workloads import Kind
 
 ADOPT_MS_MAX: Final = 30_000  # for a live agent to adopt a task that was placed on its node; it normally takes one commit
 ENDED_TASKS_KEPT: Final = 20  # of one workload, so that `logs` and `why` can show them; at least one run's worth
-ENDED_RUNS_KEPT: Final = 20  # of one workload
+ENDED_RUNS_KEPT: Final = 20  # of one workload, and as many skipped ones
 TEMPORARY_KEPT_MS: Final = 3_600_000  # after its end, so that its submitter can come back for the result
 TEMPORARY_KEPT: Final = 200  # that have ended, so that a loop of `loggos run` cannot fill the table of workloads
 
@@ -43,6 +43,9 @@ class FleetPlanner(ServicePlanner, RunPlanner):
                 self.plan_workload(step)
                 commands += step.commands
                 wakes_ms += [] if step.wake_ms is None else [step.wake_ms]
+        created = sum(len(command.tasks) for command in commands if isinstance(command, CreateTasks))
+        if self.machine.open_task_count() + created > OPEN_TASKS_MAX:
+            wakes_ms.append(now_ms + RECHECK_MS)  # a rejected command changes no row, so nothing else would repeat it
         commands += self.remove_oldest_temporary()
         return commands, min(wakes_ms, default=None)
 
@@ -117,9 +120,8 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         machine = self.machine
         name = step.workload.name
         is_gone = step.workload.is_removed and not step.tasks
-        ended_runs = [run.id for run in machine.runs_of(name) if run.state is not RunState.ACTIVE]
         busy = {task.run for task in step.tasks}
-        runs = [run for run in (ended_runs if is_gone else ended_runs[:-ENDED_RUNS_KEPT]) if run not in busy]
+        runs = [run.id for run in _oldest_runs(machine.runs_of(name), 0 if is_gone else ENDED_RUNS_KEPT) if run.id not in busy]
         kept = 0 if is_gone else max(ENDED_TASKS_KEPT, step.spec.count if step.spec.kind is Kind.TASK else 0)
         tasks = {task for run in runs for task in machine.tasks_by_run.of(run)}
         if machine.tasks_by_workload.count(name) - len(step.tasks) > kept:
@@ -138,3 +140,9 @@ class FleetPlanner(ServicePlanner, RunPlanner):
             idle = sorted(map(machine.workloads.__getitem__, machine.idle_workloads.of(True)), key=lambda each: each.idle_ms)
             for workload in idle[:-TEMPORARY_KEPT]:
                 yield Halt(workload.name, workload.term, "it was temporary", is_removed=True)
+
+
+def _oldest_runs(runs: Sequence[Run], kept: int) -> Iterator[Run]:
+    """Yield all ended runs but the `kept` that ended last. Skipped runs count apart, or they would displace the real ones."""
+    for states in (RunState.SKIPPED,), (RunState.SUCCEEDED, RunState.FAILED, RunState.STOPPED):
+        yield from sorted((run for run in runs if run.state in states), key=lambda run: (-run.ended_wall_ms, -run.id))[kept:]

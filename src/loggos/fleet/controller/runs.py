@@ -70,7 +70,12 @@ class RunPlanner:
             return
         new = [NewTask(run.id, number) for number in range(spec.count) if number not in latest]
         new += self.restart_gang(step, list(latest.values())) if spec.is_gang else self.retries(step, list(latest.values()))
-        if new and self.may_run(step, run, earlier):
+        if not new or not self.may_run(step, run, earlier):
+            return
+        if spec.is_exclusive and (stray := step.stray_task()):
+            problem = f"it must not overlap, but task {stray.id} may still run on the silent node {stray.node}"
+            step.commands.append(EndRun(run.id, f"{problem}: start or remove that node"))
+        else:
             step.create(new)
 
     def may_run(self, step: Step, run: Run, earlier: Sequence[Run]) -> bool:

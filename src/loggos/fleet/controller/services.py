@@ -106,22 +106,10 @@ class ServicePlanner:
                 step.recheck()  # it is better off on a draining node than on none
         self.scale_down(step, replicas.good)
         if step.workload.replicas and not replicas.good and not replicas.old:
-            if self.stray_replica(step) is None:
+            if step.stray_task() is None:
                 self.create_replicas(step, replicas, 1)
             else:
                 step.recheck()
-
-    def stray_replica(self, step: Step) -> Task | None:
-        """Return a replica from before the service became a singleton that may still run on a silent node, as it has no lease."""
-        machine = step.machine
-        for task in machine.tasks_of(step.workload.name):
-            node = machine.nodes.get(task.node)
-            if node is None or node.is_live or not task.epoch or task.is_orphaned or machine.spec_of(task).is_exclusive:
-                continue
-            was_given_up = task.state is TaskState.ENDED and task.exit is not None and task.exit.cause is Cause.LOST
-            if (was_given_up and task.since_ms >= node.down_ms) or step.is_overdue(task):
-                return task
-        return None
 
     def plan_replicas(self, step: Step, replicas: Replicas) -> None:
         """Keep the wanted number of replicas, with one more while old ones are being replaced."""
@@ -149,6 +137,7 @@ class ServicePlanner:
         nodes = {node.node: node for node in step.open_nodes(step.spec)}
         good = {task.wanted_node: task for task in replicas.good}
         old: dict[int, Task] = {}
+        overdue = {task.node for task in replicas.old if not replicas.is_outdated(task)}  # their agents will adopt them
         for task in (*replicas.good, *replicas.old):
             is_good = task is good.get(task.wanted_node)
             successor = good.get(task.node)
@@ -162,10 +151,10 @@ class ServicePlanner:
             else:
                 old[task.node] = task
 
-        new = [NewTask(wanted_node=node) for node in nodes if node not in good and node not in old]
+        new = [NewTask(wanted_node=node) for node in nodes if node not in good and node not in old and node not in overdue]
         if new:
             # A proxy's port is its node's and not its specification's, so the scheduler would not make it wait for that port.
-            closing = {task.node for task in step.tasks if not task.is_active and step.spec.name == PROXY}
+            closing = {task.node for task in step.tasks if step.spec.name == PROXY}
             if self.may_create(step):
                 step.create([each for each in new if each.wanted_node not in closing])
         elif not step.commands and replicas.is_settled:
@@ -262,7 +251,7 @@ class ServicePlanner:
     def rollout_failure(self, step: Step, replicas: Replicas) -> str:
         """Return why the current revision will not get ready, or "" while there is hope."""
         workload = step.workload
-        if step.spec.is_exclusive and not replicas.good and (stray := self.stray_replica(step)):
+        if step.spec.is_exclusive and not replicas.good and (stray := step.stray_task()):
             advice = "start or remove that node, and apply again"
             return f"it cannot become a singleton while task {stray.id} may still run on the silent node {stray.node}: {advice}"
         ended = [task for task in step.machine.tasks_of(workload.name) if task.state is TaskState.ENDED]

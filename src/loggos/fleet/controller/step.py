@@ -11,7 +11,7 @@ from loggos.fleet.constraints import admits
 from loggos.fleet.controller.commands import CreateTasks, Lose, NewTask, Retire
 from loggos.fleet.room import Room
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, FleetNode, Task, Workload
+from loggos.fleet.table_rows import Cause, FleetNode, Task, TaskState, Workload
 from loggos.fleet.workloads import WorkloadSpec
 
 RECHECK_MS: Final = 5_000  # for a workload that waits for room, which the rows of other workloads hold
@@ -53,6 +53,18 @@ class Step:
         """Return whether a task is on a draining node."""
         node = self.machine.nodes.get(task.node)
         return node is not None and node.is_draining
+
+    def stray_task(self) -> Task | None:
+        """Return a task from before the workload became exclusive that may still run on a silent node, as it has no lease."""
+        machine = self.machine
+        for task in machine.tasks_of(self.workload.name):
+            node = machine.nodes.get(task.node)
+            if node is None or node.is_live or not task.epoch or task.is_orphaned or machine.spec_of(task).is_exclusive:
+                continue
+            was_given_up = task.state is TaskState.ENDED and task.exit is not None and task.exit.cause is Cause.LOST
+            if (was_given_up and task.since_ms >= node.down_ms) or self.is_overdue(task):
+                return task
+        return None
 
     def open_nodes(self, spec: WorkloadSpec) -> list[FleetNode]:
         """Return the nodes that take tasks of this specification, if they have room."""
