@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import LOCK_NAME, WHEELS_NAME
 from loggos.fleet.code.environments import Environments, build_environment
-from loggos.fleet.code.installer import index_settings
+from loggos.fleet.code.installer import find_uv, index_settings
 from loggos.fleet.code.lock import Locker, Target
 from loggos.fleet.code.requirements import read_requirements
 from tests.fleet.code.projects import write_files, write_wheel
@@ -104,6 +105,20 @@ def test_vendored_wheels_need_no_index(tmp_path: Path, installer: str) -> None:
     shutil.rmtree(tmp_path / "index")
     build_environment(tmp_path / "env", wheels.parent, {**locker.environment, **index_settings(locker.environment)}, print)
     assert subprocess.check_output([tmp_path / "env/bin/tiny"]) == b"1.0\n"
+
+
+@pytest.mark.process
+def test_the_versions_of_a_uv_lock_are_kept(tmp_path: Path) -> None:
+    write_wheel(tmp_path / "wheels", "tiny", "1.0")
+    project = (
+        '[project]\nname = "app"\nversion = "1"\ndependencies = ["tiny"]\n[tool.uv]\nno-index = true\nfind-links = ["wheels"]'
+    )
+    write_files(tmp_path, {"pyproject.toml": project})
+    variables = {"PATH": os.defpath, "HOME": str(tmp_path), "PIP_CONFIG_FILE": os.devnull, "UV_OFFLINE": "1"}
+    subprocess.run([find_uv(variables), "lock", "--python", sys.executable], cwd=tmp_path, env=variables, check=True)
+    write_wheel(tmp_path / "wheels", "tiny", "2.0")
+    lock = Locker(Target.local(), variables, lambda _: None).lock(read_requirements(tmp_path))
+    assert lock.startswith("tiny==1.0 --hash=")
 
 
 def test_an_environment_is_built_once_for_its_content(tmp_path: Path) -> None:

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
+import tarfile
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from loggos.app.fleet.code_launch import CodeStep
 from loggos.app.fleet.code_store import SWEEP_S, StoredArchives, archive_path, sweep_downloads
-from loggos.app.fleet.uploads import CHUNK_BYTES, upload_folder
+from loggos.app.fleet.uploads import CHUNK_BYTES, upload_folder, upload_sources
 from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.code.prepare import prepare
+from loggos.fleet.fleet_file.reader import read_fleet_file
+from loggos.fleet.runner.interface import Launch
 from loggos.fleet.workloads import Code, Kind
 from loggos.security.profile import load_profile
 from tests.fleet.code.projects import write_files, write_wheel
@@ -50,6 +56,44 @@ def test_changed_or_missing_code_is_never_run(fleet: RunningFleet, tmp_path: Pat
         assert cause in fleet.cli("fleet", "why", name, "--json", check=False).stdout
     with pytest.raises(AdminError, match="does not have the announced digest"):
         fleet.call("code.upload", sha256="1" * 64, size_bytes=1, data=b"x")
+
+
+@pytest.mark.full
+def test_a_failed_build_leaves_the_old_revision_running(fleet: RunningFleet, tmp_path: Path) -> None:
+    write_wheel(tmp_path / "index", "tiny", "1.0")
+    folder = write_files(tmp_path / "app", {"fleet.toml": '[service.code-build]\ncommand = "sleep 600"'})
+    fleet.cli("fleet", "apply", cwd=folder)
+    (replica,) = fleet.ready("code-build")
+    write_files(folder, {"requirements.txt": "--no-index\n--find-links ../index\ntiny"})  # which the nodes do not have
+    assert fleet.cli("fleet", "apply", cwd=folder, check=False).returncode != 0
+    assert "the requirements cannot be installed" in fleet.cli("fleet", "why", "code-build", "--json", check=False).stdout
+    assert fleet.ready("code-build")[0]["pid"] == replica["pid"]
+    fleet.cli("fleet", "apply", "--vendor", cwd=folder)
+    fleet.stop("code-build")
+
+
+@pytest.mark.process
+def test_an_image_is_uploaded_under_its_digest(fleet: RunningFleet, tmp_path: Path) -> None:
+    file = read_fleet_file(write_files(tmp_path, {"fleet.toml": '[service.a]\nimage = "a.tar"'}))
+    with pytest.raises(InputError, match=r"fleet\.toml:2: service\.a\.image: .*a\.tar cannot be read"):
+        upload_sources(file, fleet.api)
+    with tarfile.open(tmp_path / "a.tar", "w") as archive:
+        archive.add(file.path, "index.json")
+    (spec,) = upload_sources(file, fleet.api)
+    stored = LoggosFileSystem(fleet.hosts, profile=False).cat_file(spec.image.path)
+    assert stored == (tmp_path / "a.tar").read_bytes()
+    assert (spec.code, spec.image.sha256) == (None, hashlib.sha256(stored).hexdigest())
+
+
+def test_the_nodes_index_reaches_the_build_but_not_the_task(tmp_path: Path) -> None:
+    async def fetch(sha256: str) -> Path:
+        return tmp_path / sha256
+
+    context = SimpleNamespace(machine=SimpleNamespace(revisions=[]), section=SimpleNamespace(directory=str(tmp_path)))
+    step = CodeStep(context, SimpleNamespace(fetch=fetch), {"PIP_INDEX_URL": "https://me:hunter2@index.invalid"})
+    launch = asyncio.run(step(None, service("a", "x", code=Code("a" * 64, "b" * 64)), Launch(1, "a", ("x",), 1, 1, 1, 1)))
+    assert "hunter2" in launch.prepare_environment["PIP_INDEX_URL"]
+    assert "hunter2" not in f"{launch} {launch.environment}"
 
 
 def test_a_changed_copy_on_the_node_is_not_unpacked(tmp_path: Path) -> None:

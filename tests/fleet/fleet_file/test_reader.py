@@ -58,6 +58,7 @@ def test_every_key_reaches_the_specification() -> None:
         (SERVICE + "memory = 256", "3: service.a.memory: 256 is not an amount of memory"),
         (SERVICE + "memory = 256MiB", "3: not valid TOML: expected newline or end of document after a statement; text needs"),
         (SERVICE + 'memory = "900TiB"', "3: service.a.memory: '900TiB' is an impossible amount"),
+        ('[task.a]\ncommand = "python\u00a0a.py"', "2: task.a.command: the program's name is followed by a no-break space"),
         (SERVICE + "cpu = 0", "3: service.a.cpu: 0 is an impossible amount"),
         (SERVICE + "cpu = nan", "3: service.a.cpu: nan is not an amount"),
         (SERVICE + "cpu = 2\ncpu_limit = 1", "4: service.a.cpu_limit: is less than"),

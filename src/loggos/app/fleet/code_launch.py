@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -21,9 +22,10 @@ if TYPE_CHECKING:
 class CodeStep:
     """Downloads a task's archive, and leaves the rest to fleet/code/prepare.py, which runs as the runner's user."""
 
-    def __init__(self, context: AgentContext, store: CodeStore) -> None:
+    def __init__(self, context: AgentContext, store: CodeStore, variables: Mapping[str, str] = os.environ) -> None:
         self._machine = context.machine
         self._store = store
+        self._variables = variables  # the node's, of which the build gets some and the task none
         self._environments = Layout(Path(context.section.directory)).cache / "environments"
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
@@ -34,7 +36,7 @@ class CodeStep:
         launch = replace(
             launch,
             prepare=(sys.executable, "-P", "-m", "loggos.fleet.code.prepare", str(archive), spec.code.archive),
-            prepare_environment={"PYTHONPATH": os.environ.get("PYTHONPATH", "")},  # the node's, in place of the workload's
+            prepare_environment={"PYTHONPATH": self._variables.get("PYTHONPATH", "")},  # the node's, in place of the workload's
         )
         return self._with_environment(launch, spec.code.lock) if spec.code.lock else launch
 
@@ -45,10 +47,10 @@ class CodeStep:
         needed = {revision.spec.code.lock[:LOCK_CHARS] for revision in self._machine.revisions if revision.spec.code} - {""}
         environment = Environments(self._environments).path(lock)
         path = os.pathsep.join([str(environment / "bin"), launch.environment.get("PATH", os.defpath)])
-        node_path = os.environ.get("PATH", os.defpath)  # on which uv and compilers are
+        node_path = self._variables.get("PATH", os.defpath)  # on which uv and compilers are
         return replace(
             launch,
             prepare=(*launch.prepare, str(self._environments), lock, *sorted(needed)),
-            prepare_environment={**launch.prepare_environment, **index_settings(os.environ), "PATH": node_path},
+            prepare_environment={**launch.prepare_environment, **index_settings(self._variables), "PATH": node_path},
             environment={**launch.environment, "PATH": path, "VIRTUAL_ENV": str(environment)},
         )

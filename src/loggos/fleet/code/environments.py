@@ -115,6 +115,8 @@ def build_environment(path: Path, folder: Path, environment: Mapping[str, str], 
         command = [*pip_command(), "--python", python, "install", "--no-cache-dir", "--no-compile", "--no-warn-script-location"]
     is_vendored = (folder / WHEELS_NAME).is_dir()
     variables = {name: value for name, value in environment.items() if not (is_vendored and name.endswith("_FIND_LINKS"))}
+    if not os.access(variables.get("UV_CONFIG_FILE", ""), os.R_OK):  # The runner's user may not be the node's.
+        variables.pop("UV_CONFIG_FILE", None)
     log(f"Installing the requirements with {'uv' if uv else 'pip'}")
     done = subprocess.run(
         [*command, "--quiet", "--require-hashes", "--no-deps", "-r", LOCK_NAME],

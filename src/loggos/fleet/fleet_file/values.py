@@ -78,7 +78,8 @@ def parse_flag(value: object) -> bool:
 def parse_integer(value: object, low: int, high: int) -> int:
     """Return a whole number from `low` to `high`."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-        raise InputError(f"{shown(value)} is not a whole number from {low:,} to {high:,}")
+        hint = ": write it without quotes" * isinstance(value, str)
+        raise InputError(f"{shown(value)} is not a whole number from {low:,} to {high:,}{hint}")
     return value
 
 
@@ -137,6 +138,8 @@ def parse_word(value: object) -> str:
 def parse_command(value: object) -> tuple[str, ...]:
     """Return a program and its arguments. A string is run by /bin/sh, and a list is run as it is."""
     if isinstance(value, str) and value.strip():
+        if "\N{NO-BREAK SPACE}" in value.strip(" ").partition(" ")[0]:
+            raise InputError("the program's name is followed by a no-break space, as in text from a web page: type it again")
         return (*SHELL, parse_text(value))
     if isinstance(value, list) and value and value[0] != "":
         return tuple(parse_text(argument) for argument in value)
