@@ -55,6 +55,12 @@ def test_requirements_that_cannot_be_locked_are_rejected(tmp_path: Path, name: s
         read_requirements(write_files(tmp_path, {name: text}))
 
 
+def test_a_package_with_its_own_source_is_never_taken_from_the_index(tmp_path: Path) -> None:
+    write_files(tmp_path, {"pyproject.toml": '[project]\ndependencies = ["own"]\n[tool.uv.sources]\nown.path = "../own"'})
+    with pytest.raises(InputError, match="only uv knows the source of 'own'"):
+        Locker(Target.local(), offline(tmp_path, "pip"), print).lock(read_requirements(tmp_path))
+
+
 def test_the_index_of_pips_configuration_also_reaches_uv(tmp_path: Path) -> None:
     write_files(tmp_path, {".config/pip/pip.conf": "[global]\nindex-url = https://index.invalid/simple\n"})
     settings = index_settings({"HOME": str(tmp_path), "https_proxy": "http://proxy.invalid", "DATABASE_PASSWORD": "x"})

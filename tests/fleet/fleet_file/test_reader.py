@@ -42,7 +42,7 @@ def test_every_key_reaches_the_specification() -> None:
     used_keys = {key for section in file.sections.values() for key in section.values}
     assert used_keys == {*SHARED_KEYS, *SERVICE_KEYS, *TASK_KEYS, *PROXY_KEYS}
     used_fields = {name for spec in file.specs for name, value in msgspec.structs.asdict(spec).items() if value}
-    assert set(WorkloadSpec.__struct_fields__) - used_fields == {"code", "image"}
+    assert set(WorkloadSpec.__struct_fields__) - used_fields == {"code", "image", "is_run_as_submitter"}  # set by commands
 
 
 @pytest.mark.parametrize(

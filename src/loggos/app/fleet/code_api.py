@@ -22,7 +22,7 @@ from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, R
 ARCHIVE_BYTES_MAX: Final = 8 << 30  # the largest images with GPU libraries have about as much
 UPLOADS_MAX: Final = 16  # in progress on one agent
 IDLE_S: Final = 60.0  # after which an upload counts as abandoned
-STORE_WAIT_S: Final = 10.0  # for Loggos files, before the client is told to ask again
+STORE_WAIT_S: Final = 10.0  # for Loggos files, before the client is asked to call again
 
 
 class Chunk(Arguments, frozen=True):
@@ -120,7 +120,7 @@ class CodeApi:
             return
 
         def close(storing: asyncio.Future[None]) -> None:
-            storing.exception()  # A client that is still there has been told.
+            storing.exception()  # A client that is still there has received it.
             upload.file.close()
 
         if upload.storing is None:

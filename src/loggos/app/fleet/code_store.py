@@ -181,9 +181,10 @@ class CodeStore:
         from loggos.client.files.failover import NodeSelector
         from loggos.client.files.limits import TIMEOUT_S
         from loggos.client.files.webhdfs import WebHdfs
+        from loggos.security.secrets_directory import SecretsDirectory
 
-        secrets = self._agent.access.secrets
-        profile = node_profile(secrets, list(addresses), ()) if secrets is not None else None
+        secrets = self._agent.config.security.secrets
+        profile = node_profile(SecretsDirectory(secrets), list(addresses), ()) if secrets else None
         nodes = NodeSelector(",".join(addresses), "", TIMEOUT_S, profile)
         if profile is not None:
             return StoredArchives(WebHdfs(nodes, profile.user), WebHdfs(nodes, profile.user), is_private=True)

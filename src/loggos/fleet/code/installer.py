@@ -60,7 +60,7 @@ def index_settings(environment: Mapping[str, str]) -> dict[str, str]:
         settings.setdefault("UV_CONFIG_FILE", str(uv_file))
     elif not settings.keys() & {"UV_CONFIG_FILE", "UV_DEFAULT_INDEX", "UV_INDEX"}:
         for name, uv_name in _PIP_SETTINGS.items():
-            if value := settings.get(f"PIP_{name}"):
+            if value := settings.get(f"PIP_{name}", ""):
                 settings.setdefault(uv_name, ("," if name == "FIND_LINKS" else " ").join(value.split()))
     return settings
 
@@ -78,6 +78,6 @@ def _pip_configuration(environment: Mapping[str, str]) -> dict[str, str]:
     files = ["/etc/pip.conf", home / ".pip/pip.conf", _configuration_home(environment) / "pip/pip.conf", f"{sys.prefix}/pip.conf"]
     parser = configparser.RawConfigParser(strict=False)
     with suppress(configparser.Error, UnicodeError):  # pip reports a broken file itself
-        parser.read([*files, named])
+        parser.read([*map(str, files), named])
     sections = [name for name in ("global", "install") if parser.has_section(name)]
     return {key.upper().replace("-", "_"): value for name in sections for key, value in parser.items(name)}

@@ -77,13 +77,15 @@ class Locker:
         if saved.is_file() and (text := read_small_text(saved)).startswith(header):
             return "".join(f"{line}\n" for line in logical_lines(text))
         uv = find_uv(self.environment)
+        if requirements.redirected and not (uv and has_uv_lock):  # The index may have a stranger's package of that name.
+            name = requirements.redirected[0]
+            raise InputError(f"{requirements.source}: only uv knows the source of {name!r}: install uv, and run `uv lock`")
         self.report(f"Locking {uv_lock.name if uv and has_uv_lock else requirements.source.name} with {'uv' if uv else 'pip'}")
         with tempfile.TemporaryDirectory(prefix="loggos-lock-") as scratch:
             if uv is None:
                 pins = self._pin_with_pip(requirements, Path(scratch))
             elif has_uv_lock:
-                export = [uv, "export", "--locked", "--no-dev", "--no-emit-project", "--prune=loggos", "--python", sys.executable]
-                pins = logical_lines(self._run(export, requirements))
+                pins = self._pin_from_uv_lock(uv, requirements, Path(scratch))
             else:
                 pins = self._pin_with_uv(uv, requirements, Path(scratch))
         pins = [_checked_pin(pin, requirements) for pin in pins if not is_loggos(pin)]
@@ -106,6 +108,15 @@ class Locker:
             name, version, *_ = wheel.name.split("-")
             lines.append(f"{name}=={version} --hash=sha256:{_file_digest(wheel)}")
         return "".join(f"{line}\n" for line in lines)
+
+    def _pin_from_uv_lock(self, uv: str, requirements: Requirements, scratch: Path) -> list[str]:
+        command = [uv, "export", "--locked", "--no-dev", "--no-emit-project", "--prune=loggos", "--python", sys.executable]
+        pins = logical_lines(self._run(command, requirements))
+        if all("--hash=" in pin for pin in pins) or not all(re.match(r"[\w.-]+==", pin) for pin in pins):
+            return pins
+        # uv.lock has no hashes for the wheels of a local folder, so the same versions are resolved again.
+        versions = tuple(pin.partition(" --hash=")[0] for pin in pins)
+        return self._pin_with_uv(uv, Requirements(requirements.source, versions), scratch)
 
     def _pin_with_uv(self, uv: str, requirements: Requirements, scratch: Path) -> list[str]:
         command = [uv, "pip", "compile", "--universal", "--generate-hashes", "--no-header", "--no-annotate"]

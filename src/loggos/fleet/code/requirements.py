@@ -31,6 +31,7 @@ class Requirements:
     packages: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
     constraints: tuple[str, ...] = ()
+    redirected: tuple[str, ...] = ()  # the packages for which pyproject.toml names a source under [tool.uv.sources]
 
 
 def read_requirements(folder: Path) -> Requirements:
@@ -51,6 +52,7 @@ def read_requirements(folder: Path) -> Requirements:
         packages=tuple(line for line, is_constraint in kept if not is_constraint and not line.startswith("-")),
         options=tuple(line for line, _ in kept if line.startswith("-")),
         constraints=tuple(line for line, is_constraint in kept if is_constraint and not line.startswith("-")),
+        redirected=_redirected_packages(source) if kept and source.name == "pyproject.toml" else (),
     )
 
 
@@ -76,6 +78,13 @@ def _read_lines(path: Path, folder: Path, *, is_constraint: bool, depth: int) ->
             yield from ((dependency, False) for dependency in _project_dependencies(folder / "pyproject.toml", extras))
         else:
             yield line, is_constraint
+
+
+def _redirected_packages(path: Path) -> tuple[str, ...]:
+    table = tomllib.loads(read_small_text(path))
+    for key in ("tool", "uv", "sources"):
+        table = table[key] if isinstance(table.get(key), dict) else {}
+    return tuple(name for name in table if not is_loggos(name))
 
 
 def _project_dependencies(path: Path, extras: list[str]) -> list[str]:

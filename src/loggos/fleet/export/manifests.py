@@ -39,7 +39,7 @@ def _object(api_version: str, kind: str, spec: WorkloadSpec, body: Manifest) -> 
 
 def _deployment(spec: WorkloadSpec, template: Manifest) -> Manifest:
     start_before_stop = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
-    body = {
+    body: Manifest = {
         "replicas": None if spec.autoscale else spec.count,  # Each apply would otherwise undo the autoscaler's count.
         "strategy": {"type": "Recreate"} if spec.is_exclusive else start_before_stop,
         "progressDeadlineSeconds": seconds(spec.timing.start_ms) + PULL_S,

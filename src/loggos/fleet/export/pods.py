@@ -80,10 +80,9 @@ def _variables(spec: WorkloadSpec) -> list[Manifest]:
     if spec.kind is Kind.TASK:
         values["LOGGOS_TASK_COUNT"] = str(spec.count)
         fields["LOGGOS_TASK_NUMBER"] = "metadata.annotations['batch.kubernetes.io/job-completion-index']"
-    return [
-        *({"name": name, "value": literal(value)} for name, value in values.items() if name not in fields),
-        *({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in fields.items()),
-    ]
+    variables: list[Manifest] = [{"name": name, "value": literal(value)} for name, value in values.items() if name not in fields]
+    variables += [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in fields.items()]
+    return variables
 
 
 def _resources(resources: Resources) -> Manifest:

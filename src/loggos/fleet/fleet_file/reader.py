@@ -148,7 +148,7 @@ def _read_source(section: Section, base: Path) -> Source:
     if "image" not in owner.values:
         if "command" not in section:
             raise section.error("", 'the key command is missing: add one, such as command = "python app.py"')
-        return Source(folder=owner.get("code", partial(_parse_folder, base), base))
+        return owner.get("code", lambda value: Source(folder=_parse_folder(base, value)), Source(folder=base))
     if owner.values.get("code", False) is not False:
         raise owner.error("code", "contradicts image, which brings its own files: keep one of them")
     return Source(image=base / owner.get("image", parse_text, ""))

@@ -99,7 +99,7 @@ def parse_memory(value: object, mib_max: int = MEMORY_MIB_MAX) -> int:
     found = _AMOUNT.fullmatch(str(value).strip().lower())
     if found is None or found[2] not in _UNIT_BYTES:
         raise InputError(f'{shown(value)} is not an amount of memory: write a number and a unit, such as "256MiB" or "2GiB"')
-    mib = ceil(Fraction(found[1]) * _UNIT_BYTES[found[2]] / (1 << 20))
+    mib: int = ceil(Fraction(found[1]) * _UNIT_BYTES[found[2]] / (1 << 20))
     if not MEMORY_MIB_MIN <= mib <= mib_max:
         raise InputError(f"{shown(value)} is an impossible amount of memory: use {MEMORY_MIB_MIN}MiB to {mib_max >> 20:,}TiB")
     return mib
