@@ -6,6 +6,7 @@ report, stop or forget. Actions are idempotent, and the reconciler stores nothin
 - Nothing is done before a read barrier, because a mirror that is behind would take running tasks for strays.
 - A task is started only after its Adopt was committed. So whatever the runner has under an id that was never adopted is a stray,
   as after a restore or a recovery, which give out ids again. It is stopped and forgotten first.
+- Nothing starts while a stray is being stopped, because the log has already given away its room and its port.
 - Without a quorum the rows do not change, so ordinary tasks keep running (F3) and exclusive ones lose their leases (F4).
 """
 
@@ -42,6 +43,7 @@ STATUS_WAIT_MS: Final = 5_000  # of one long poll of the runner
 LEASE_WAIT_S: Final = 0.05  # between looks for a confirmed heartbeat, which an exclusive task needs in order to start
 LAUNCH_PATIENCE_S: Final = 300.0  # for how long a launch step is repeated whose failure is passing
 RUNNER_PATIENCE_S: Final = 10.0  # an agent that has lost its runner for this long exits, so that its tasks are replaced
+STRAY_PATIENCE_S: Final = 120.0  # for how long a stray holds up other tasks, so that one that cannot be killed does not for ever
 
 Action = Callable[[], Awaitable[None]]
 
@@ -87,6 +89,7 @@ class Reconciler:
         self._tracked: dict[int, _Tracked] = {}
         self._status: RunnerStatus | None = None  # None if it may be out of date
         self._has_offered = False
+        self._strays_since_s: float | None = None  # since when the runner has had a stray that has not ended
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         agent.on_change.append(self._wake.set)
@@ -107,6 +110,15 @@ class Reconciler:
     def is_lost(self, task: Task) -> bool:
         """Return whether a task that the runner does not have was started before. Such a task is never started again."""
         return task.state is not TaskState.PLACED or bool(task.pid)
+
+    def waits_for_strays(self) -> bool:
+        """Return whether a task must not start yet, because a stray may still use its room or its port."""
+        if self._strays_since_s is None:
+            return False
+        left_s = self._strays_since_s + STRAY_PATIENCE_S - self.agent.env.clock.monotonic()
+        if left_s > 0:
+            self._wake_within(left_s)
+        return left_s > 0
 
     def needs_adoption(self, task: Task) -> bool:
         """Return whether this agent's epoch has yet to take over the task."""
@@ -130,8 +142,8 @@ class Reconciler:
             if task.state is TaskState.STOPPING and not task.pid:
                 return partial(self._stop, task_id, tracked)  # so that a start which is still under way has no effect
             if not self.is_lost(task):
-                tracked.is_launching = True
-                return partial(self._launch, task, self.agent.machine.spec_of(task), tracked)
+                tracked.is_launching = not self.waits_for_strays()
+                return partial(self._launch, task, self.agent.machine.spec_of(task), tracked) if tracked.is_launching else None
             tracked.ending = LastExit("lost", 0, "its runner has restarted", self.agent.env.clock.wall_ms())
         return self._report(task, status or TaskStatus(task_id, "ended", exit=tracked.ending), tracked)
 
@@ -188,6 +200,10 @@ class Reconciler:
         status = self._status or await self._fetch_status()  # it may be older than the actions that end meanwhile
         own = {task.id: task for task in self.agent.machine.tasks_on(self.agent.config.id) if not task.is_orphaned}
         statuses = {each.task: each for each in status.tasks}
+        if not any(each.phase != "ended" and self.is_stray(own.get(each.task)) for each in status.tasks):
+            self._strays_since_s = None
+        elif self._strays_since_s is None:
+            self._strays_since_s = self.agent.env.clock.monotonic()
         for task_id in {**own, **statuses, **self._tracked}:
             tracked = self._tracked.setdefault(task_id, _Tracked())
             self._check_health(own.get(task_id), statuses.get(task_id), tracked)
