@@ -117,11 +117,15 @@ class Report(Command, frozen=True, tag=12):
 
 
 class Release(Command, frozen=True, tag=13):
-    """Records that no proxy or pool that follows this node's agent has a request on a draining task (F8)."""
+    """Records that no proxy or pool that follows this node's agent has a request on a draining task (F8).
+
+    An agent withdraws its release when a watcher that holds the task comes over from another agent.
+    """
 
     node: int
     epoch: int
     task: int
+    is_withdrawn: bool = False
 
 
 class Assignment(Record, frozen=True):

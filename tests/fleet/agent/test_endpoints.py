@@ -35,6 +35,10 @@ class Agent:
         self._sequence = 0
         self.endpoints = Endpoints(self)
 
+    @property
+    def is_in_touch(self):
+        return self.epoch != 0
+
     def spawn(self, coroutine, name=""):
         self.spawned.append(asyncio.get_running_loop().create_task(coroutine))
         return self.spawned[-1]
@@ -99,6 +103,23 @@ async def test_a_replica_is_not_stopped_before_every_watcher_has_let_go(agent):
     await agent.watch(index=after.index, sequence=1)  # a call that arrives late
     assert agent.is_draining()
     await agent.watch(index=after.index)
+    assert not agent.is_draining()
+
+
+@with_agent
+async def test_a_release_is_withdrawn_for_a_watcher_that_comes_from_another_agent(agent):
+    await agent.settle(RETURN_S)
+    agent.world.do(Scale("api", 1))
+    agent.world.control()
+    await agent.settle()
+    (task,) = agent.machine.tasks_in(TaskState.DRAINING)
+    listing = await agent.watch("one that has just started", is_leaving=True)
+    assert agent.machine.tasks[task.id].released_by == (1,)
+    await agent.watch(index=listing.index, holding=(task.id,))
+    agent.world.do(Release(2, agent.world.hosts[2].epoch, task.id))
+    await agent.settle()
+    assert agent.is_draining()
+    await agent.watch(index=listing.index)
     assert not agent.is_draining()
 
 

@@ -66,6 +66,11 @@ class Agent(BaseLogListener):
         return self.registration.epoch
 
     @property
+    def is_in_touch(self) -> bool:
+        has_just_registered = self.registration.confirmed_ms is None
+        return self.epoch != 0 and (has_just_registered or self.registration.is_confirmed())
+
+    @property
     def is_scheduler(self) -> bool:
         agents = [each for each in self.members.registrations if each.kind == AGENT and each.state is RegistrationState.LIVE]
         return bool(agents) and min(each.epoch for each in agents) == self.epoch

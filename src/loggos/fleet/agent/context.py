@@ -42,6 +42,10 @@ class AgentContext(Protocol):
         """The epoch of this agent's registration, or 0 while it has none."""
 
     @property
+    def is_in_touch(self) -> bool:
+        """Whether it is registered and hears from the leader. An agent that is cut off never learns that it was fenced."""
+
+    @property
     def is_scheduler(self) -> bool:
         """Whether this is the live agent with the lowest epoch, which places tasks, starts schedules and scales services."""
 

@@ -4,6 +4,7 @@ A watcher has let go of a task when it has taken up a listing from after the tas
 Each agent speaks for its own watchers only. The controller stops the task when all live agents have released it.
 
 Watchers are kept in memory. So an agent that has just started releases nothing until its watchers have had time to come back.
+They may have moved to another agent instead, which then withdraws its own release.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class Endpoints:
         try:
             while True:
                 draining = [task.id for task in self._release_drained() if call.service in ("", task.workload)]
-                listing = self._listing(call.service, is_live=caller.is_current and self._context.epoch != 0)
+                listing = self._listing(call.service, is_live=caller.is_current and self._context.is_in_touch)
                 left_s = deadline_s - self._now_s()
                 if left_s <= 0 or _has_news(watcher, listing, draining):
                     watcher.sent = listing
@@ -171,15 +172,26 @@ class Endpoints:
     def _release_drained(self) -> list[Task]:
         """Propose to release the draining tasks that no watcher holds. Return all that this node has yet to release."""
         context = self._context
-        node = context.config.id
-        unreleased = [task for task in context.machine.tasks_in(TaskState.DRAINING) if node not in task.released_by]
-        if unreleased and context.epoch and self._now_s() >= self._releases_from_s:
+        draining = context.machine.tasks_in(TaskState.DRAINING)
+        if draining:
             self._forget_vanished()
-            for task in unreleased:
-                if task.id not in self._releasing and not any(watcher.holds(task) for watcher in self._watchers.values()):
-                    self._releasing[task.id] = None
-                    context.env.spawner.spawn(self._release(Release(node, context.epoch, task.id)), "release")
+        unreleased = []
+        for task in draining:
+            holders = [watcher for watcher in self._watchers.values() if watcher.holds(task)]
+            if context.config.id not in task.released_by:
+                unreleased.append(task)
+                if not holders and self._now_s() >= self._releases_from_s:
+                    self._propose_release(task, is_withdrawn=False)
+            elif any(watcher.call.index for watcher in holders):  # one without a listing cannot have used the task
+                unreleased.append(task)
+                self._propose_release(task, is_withdrawn=True)
         return unreleased
+
+    def _propose_release(self, task: Task, *, is_withdrawn: bool) -> None:
+        context = self._context
+        if context.epoch and task.id not in self._releasing:
+            self._releasing[task.id] = None
+            context.env.spawner.spawn(self._release(Release(context.config.id, context.epoch, task.id, is_withdrawn)), "release")
 
     async def _release(self, command: Release) -> None:
         try:

@@ -174,7 +174,8 @@ class TaskHandlers(RevisionSteps):
         task = self._require_task(command.task)
         if task.state is not TaskState.DRAINING:
             raise CommandRejectedError(f"task {task.id} is not draining")
-        self._update(replace(task, released_by=tuple(sorted({*task.released_by, command.node}))))
+        nodes = set(task.released_by) - {command.node} if command.is_withdrawn else {*task.released_by, command.node}
+        self._update(replace(task, released_by=tuple(sorted(nodes))))
         return 0
 
     # --- stopping ------------------------------------------------------------------------------------------------------------
