@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final, Self
 import msgspec
 
 from loggos.app.build import Components
-from loggos.app.services.base import DataService
+from loggos.app.services.base import ChildService
 from loggos.node.config import NodeConfig
 from loggos.node.registrations.state_machine import Location
 from loggos.sim.checkers.history import Violation
@@ -42,7 +42,7 @@ class ServiceRun(ABC):
     """`service`: a broken kind of what is served. `ADOPTS`: packages of the clients that are not ours. `GAP_S`: between two
     faults."""
 
-    SERVICE: ClassVar[type[DataService]]
+    SERVICE: ClassVar[type[ChildService]]
     CLUSTER: ClassVar[type[ServiceCluster]]
     ADOPTS: ClassVar[tuple[str, ...]] = ()
     FAULTS: ClassVar[Mapping[str, Fault]] = FAULTS
@@ -50,7 +50,7 @@ class ServiceRun(ABC):
     NODES: ClassVar[int] = 3
 
     seed: int
-    service: type[DataService] | None = None
+    service: type[ChildService] | None = None
     chaos_s: float = 20.0
     violations: list[Violation] = field(default_factory=list)
     faults: dict[str, int] = field(default_factory=dict)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from loggos.app.services.base import DataService
+from loggos.app.services.base import ChildService
 from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
 from tests.sim.seeds import CORES
 from tests.sim.services.run import ServiceRun
@@ -20,12 +20,12 @@ class Verdict(NamedTuple):
     found: list[str]
 
 
-def verdict(kind: type[ServiceRun], seed: int, service: type[DataService] | None) -> Verdict:
+def verdict(kind: type[ServiceRun], seed: int, service: type[ChildService] | None) -> Verdict:
     run = kind(seed, service).execute()
     return Verdict(seed, run.digest, [f"{violation.rule}: {violation.message}" for violation in run.violations])
 
 
-def verdicts(kind: type[ServiceRun], seeds: Iterable[int], service: type[DataService] | None = None) -> Iterator[Verdict]:
+def verdicts(kind: type[ServiceRun], seeds: Iterable[int], service: type[ChildService] | None = None) -> Iterator[Verdict]:
     """`service`: a broken kind of what `kind` runs."""
 
     def judge(seed: int) -> Verdict:
@@ -41,7 +41,7 @@ def complaints(kind: type[ServiceRun], seeds: Iterable[int]) -> list[str]:
     return [f"{kind.__name__}, seed {one.seed}: {what}" for one in verdicts(kind, seeds) for what in one.found]
 
 
-def is_found(kind: type[ServiceRun], service: type[DataService], seeds: range, rules: tuple[str, ...]) -> bool:
+def is_found(kind: type[ServiceRun], service: type[ChildService], seeds: range, rules: tuple[str, ...]) -> bool:
     """Does one of the seeds find that the service breaks one of these rules?"""
     for first in range(seeds.start, seeds.stop, CORES):
         tried = verdicts(kind, range(first, min(first + CORES, seeds.stop)), service)

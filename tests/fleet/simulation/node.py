@@ -1,0 +1,134 @@
+"""The fleet's service and agent as the simulator runs them: the real ones, on a fake host."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import ClassVar, Final, TypeVar, cast
+
+from loggos.app.fleet.agent_process import AgentProcess
+from loggos.app.services.fleet import FleetNodeService
+from loggos.base.ids import Index
+from loggos.fleet.agent.agent import Agent
+from loggos.fleet.agent.health import Probe
+from loggos.fleet.agent.launch import LaunchStep
+from loggos.fleet.agent.offer import Capacity
+from loggos.fleet.api.calls import Routes
+from loggos.fleet.commands import AGENT, FLEET
+from loggos.fleet.controller.plan import FleetPlanner
+from loggos.fleet.runner.interface import Runner
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.node.controller import Controller
+from loggos.node.log_listeners import BaseLogListener
+from loggos.node.replica import Replica
+from loggos.sim.environment.hosts import SimChild, SimHost
+from tests.fleet.simulation.ledger import Ledger
+from tests.fleet.simulation.runner import FakeRunner
+
+CAPACITY: Final = Capacity(1000, 1000)
+TASK_CPU_MILLI: Final = 750  # of a node, after its reservation
+Result = TypeVar("Result")
+
+
+@dataclass
+class OpenAgent:
+    """An agent whose API is open, or was until its process ended."""
+
+    process: SimChild
+    agent: Agent
+    routes: Routes
+
+    async def call(self, handler: Callable[[], Awaitable[Result]], timeout_s: float) -> Result | None:
+        """Run a handler in the agent's process. Return None if that ends first, or does not answer in time."""
+        results: list[Result] = []
+
+        async def handle() -> None:
+            results.append(await handler())
+
+        ended = asyncio.ensure_future(self.process.wait())
+        handled = self.agent.env.spawner.spawn(handle(), "call")
+        await asyncio.wait([handled, ended], timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        ended.cancel()
+        return results[0] if results else None
+
+
+@dataclass
+class Site:
+    """One machine: what its processes find there, and what they leave for the scenario."""
+
+    node: int
+    host: SimHost
+    runner: FakeRunner
+    ledger: Ledger
+    opened: OpenAgent | None = None
+
+    @property
+    def api(self) -> OpenAgent | None:
+        """The agent that accepts connections."""
+        return self.opened if self.opened is not None and not self.opened.process.incarnation.dead else None
+
+
+# A node imports its services by name, so they find their machine here. Simulated processes inherit the scenario's context.
+SITES: Final[ContextVar[dict[int, Site]]] = ContextVar("sites")
+
+
+class SimAgent(AgentProcess):
+    def host_components(self, agent: Agent, components: Sequence[object]) -> list[object]:
+        return []
+
+    def launch_steps(self, agent: Agent) -> list[LaunchStep]:
+        return []
+
+    async def open_api(self, agent: Agent, routes: Routes) -> str:
+        site = SITES.get()[self.config.id]
+        site.opened = OpenAgent(site.host.children[AGENT], agent, routes)
+        return f"{self.config.host}:{self.section.port}"
+
+    def create_runner(self) -> Runner:
+        return SITES.get()[self.config.id].runner
+
+    def create_probe(self) -> Probe:
+        return SITES.get()[self.config.id].runner
+
+    def capacity(self) -> Capacity:
+        return CAPACITY
+
+    def task_environment(self) -> dict[str, str]:
+        return {}
+
+
+class _Reporter(BaseLogListener):
+    """Shows the ledger each change that one node applies."""
+
+    def __init__(self, ledger: Ledger, machine: FleetStateMachine) -> None:
+        self._ledger = ledger
+        self._machine = machine
+        self._changed = machine.tasks.watch()
+
+    def applied(self, index: Index, command: bytes, outcome: object) -> None:
+        self.batch_done(index)
+
+    def batch_done(self, index: Index) -> None:
+        self._ledger.record(index, self._machine, self._changed)
+        self._changed.clear()
+
+
+class SimFleet(FleetNodeService):
+    """A planted bug replaces one of the classes, and names in `RULES` the checks that may find it."""
+
+    AGENT_PROCESS: ClassVar[type[SimAgent]] = SimAgent
+    PLANNER: ClassVar[type[FleetPlanner]] = FleetPlanner
+    RULES: ClassVar[tuple[str, ...]] = ()
+
+    def attach(self, replica: Replica) -> None:
+        replica.subscribe(FLEET, _Reporter(SITES.get()[self.context.config.id].ledger, cast(FleetStateMachine, self.machine)))
+        super().attach(replica)
+
+    def create_controller(self, replica: Replica, machine: FleetStateMachine) -> Controller:
+        return Controller(self.context.env, replica, FLEET, machine.tables, self.PLANNER(machine).plan)
+
+    @classmethod
+    def process_type(cls) -> type[AgentProcess]:
+        return cls.AGENT_PROCESS
