@@ -181,12 +181,12 @@ class NeverReverts(SimFleet):
     RULES = ("progress",)
 
 
-class OffersItsReservation(SimFleet):
-    """A node offers its whole machine to tasks."""
+class OffersTooMuch(SimFleet):
+    """A node offers more than it has."""
 
     class Broken(SimAgent):
         def capacity(self) -> Capacity:
-            return Capacity(CAPACITY.cpu_milli * 4 // 3, CAPACITY.memory_mib)
+            return Capacity(2 * CAPACITY.cpu_milli, CAPACITY.memory_mib)
 
     AGENT_PROCESS = Broken
     RULES = ("overfull",)

@@ -52,9 +52,8 @@ class Aim(NamedTuple):
         return f"{self.crash.__name__} at {self.step} while {self.part}"
 
 
-# Seeds take these in turn, so that AIMING_SEEDS in a row hit all.
+# Seeds take these in turn, so that any 72 in a row hit all.
 AIMS: Final = {part: [Aim(part, *each) for each in product(steps, CRASHES)] for part, steps in STEPS.items()}
-AIMING_SEEDS: Final = len(AIMS["updating"]) + len(AIMS["draining"])
 
 
 class FleetCluster(ServiceCluster):

@@ -13,7 +13,7 @@ import sysconfig
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from loggos.app.child_process import NodeChild
 from loggos.app.services.fleet import fleet_section
@@ -48,7 +48,7 @@ class AgentProcess(NodeChild):
         config = self.config
         self.section = section = fleet_section(config)
         self.shutdown = AsyncExitStack()
-        machine = FleetStateMachine()
+        machine = cast(FleetStateMachine, self.services[0].MACHINE())
         log = self.make_log([machine, self.users], {})  # even without security, a task that may submit has a login
         runner = self.create_runner()
         await log.start()
