@@ -23,7 +23,7 @@ HIDDEN_KEYS = ("services",)  # in the file, each service has a section of its ow
 COMPUTED_DEFAULTS = {"host": "the host of this node's peer address", "peer": "the port of this node's peer address"}
 INTRODUCTION = """\
 A node reads one TOML file, and the options of [`loggos node`](commands.md#loggos-node) override its keys. An unknown key is an
-error. A node serves streams or files only if the file has that section, which may be empty.
+error. A node serves streams, files or the fleet only if the file has that section, which may be empty.
 [Operations](../operations.md) has a complete example."""
 TOPIC_INTRODUCTION = """\
 Set these with [`loggos topic create`](commands.md#loggos-topic-create), [`loggos topic alter`](commands.md#loggos-topic-alter) or
@@ -74,6 +74,10 @@ def _type_name(kind: inspect.Type) -> str:
             return f"integer, at least {low}"
         case inspect.IntType(ge=low, le=high):
             return f"integer, {low} to {high}"
+        case inspect.FloatType(ge=low, le=high):
+            return f"number, {low} to {high}"
+        case inspect.TupleType(item_types=(inspect.IntType(), inspect.IntType())):
+            return "array of two integers"
         case inspect.StrType():
             return "string"
         case inspect.BoolType():
@@ -83,7 +87,7 @@ def _type_name(kind: inspect.Type) -> str:
         case inspect.DictType():
             return "table"
     if isinstance(kind, inspect.LiteralType):
-        return " or ".join(code(f'"{value}"') for value in kind.values)
+        return " or ".join(code(json.dumps(value)) for value in kind.values)
     raise AssertionError(f"add a name for {kind} to tests/docs/configuration_page.py")
 
 

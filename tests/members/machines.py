@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 
 from loggos.cli.node_files import NodeFiles
+from loggos.fleet.runner.client import shut_down_runner
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment
 
 
@@ -31,6 +32,7 @@ class Machine:
     def __init__(self, root: Path, prefix: Sequence[str] = (), flags: Sequence[str] = ()) -> None:
         root.mkdir()
         self.files = NodeFiles.locate(root / "data")
+        self.runner_directory = Path(f"{self.files.data}-fleet")
         self.errors = root / "stderr"
         self.prefix = list(prefix)
         self.flags = ["--data", str(self.files.data), *flags]
@@ -84,6 +86,7 @@ class Machine:
         if self.process is not None:
             self.process.wait(DEADLINE_S)
         eventually(lambda: all(map(_has_ended, processes)), "the killed processes end", 0.01)
+        shut_down_runner(self.runner_directory, grace_ms=0)  # The runner and its tasks are not children of the node.
 
     def wipe(self) -> None:
         """Kill the node, and lose its data directory."""
@@ -93,7 +96,7 @@ class Machine:
     def erase(self) -> None:
         """Kill the node, and lose its data, its configuration and its secrets."""
         self.kill()
-        for directory in (self.files.data, self.files.directory):
+        for directory in (self.files.data, self.files.directory, self.runner_directory):
             with suppress(FileNotFoundError):
                 shutil.rmtree(directory)
 

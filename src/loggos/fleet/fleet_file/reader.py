@@ -28,6 +28,7 @@ from loggos.lib.tabular.text import decode_text, describe_error
 
 FILE_NAME: Final = "fleet.toml"  # what is read when a folder is given
 FILE_BYTES_MAX: Final = 256 << 10  # all of its specifications go into one entry of the log
+QUEUE_KEYS: Final = ("weight", "guaranteed", "limit", "parent")
 WEIGHT_MAX: Final = 1_000_000
 QUOTA_NODES_MAX: Final = 1_000  # a queue's quota may be that of so many of the largest machines
 
@@ -174,7 +175,7 @@ def _read_queues(sections: Mapping[str, Section]) -> tuple[QueueSpec, ...]:
 
 
 def _read_queue(name: str, section: Section) -> QueueSpec:
-    section.check_keys(("weight", "guaranteed", "limit", "parent"))
+    section.check_keys(QUEUE_KEYS)
     guaranteed = _read_amounts(section.table("guaranteed"))
     limit = _read_amounts(section.table("limit"))
     if any(amount > dict(limit).get(resource, amount) for resource, amount in guaranteed):

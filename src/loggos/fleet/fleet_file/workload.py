@@ -28,6 +28,7 @@ SERVICE_KEYS: Final = ("command", "replicas", "singleton", "every_node", "autosc
 TASK_KEYS: Final = ("command", "count", "gang", "cron", "zone", "overlap", "retries", "timeout", "port", "parent", "temporary")
 PROXY_KEYS: Final = ("port", "policy", "certificate", "key", *_RESOURCE_KEYS, *_PLACEMENT_KEYS, *_TIMING_KEYS)
 _SIGNALS: Final = {"cpu": Signal.CPU, "requests": Signal.REQUESTS, "lag": Signal.LAG}
+AUTOSCALE_KEYS: Final = ("min", "max", *_SIGNALS, "group", "down_after")
 
 
 def default_timing() -> Timing:
@@ -192,7 +193,7 @@ def _read_environment(section: Section) -> Pairs:
 
 
 def _read_autoscale(section: Section) -> Autoscale:
-    section.check_keys(("min", "max", *_SIGNALS, "group", "down_after"))
+    section.check_keys(AUTOSCALE_KEYS)
     signals = [key for key in section.values if key in _SIGNALS]
     if len(signals) != 1:
         raise section.error("", "set exactly one of cpu, requests and lag to the amount that each replica should handle")

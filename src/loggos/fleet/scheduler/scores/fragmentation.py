@@ -6,7 +6,7 @@
 - `fill` is the GPU capacity that would be allocated if the node were filled with tasks of one class (equal requirements),
   averaged over the classes. fgd asks whether one more task fits and fill asks how many, so fill notices when CPUs run out before
   GPUs.
-- `fgd_fill` is the sum of both. It packs best on the production trace in docs/guides/fleet.md.
+- `fgd_fill` is the sum of both. It packs best on the production trace in docs/guides/scheduling.md.
 
 Classes without GPUs are ignored, because they can use no GPU capacity on any node.
 """
