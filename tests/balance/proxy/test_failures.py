@@ -223,6 +223,7 @@ async def test_hosts_find_their_services(rig):
 
     assert update(a=("A.org",), worker=()) == ["a", "a", "a"]
     assert update(a=("a.org", "*"), b=("b.org",)) == ["a", "b", "a"]
+    assert update(a=("a.org",), b=("*.org",), c=("*.0.1",)) == ["a", "b", None]  # A wildcard stands for one label.
     assert update(a=("a.org",), b=("b.org",)) == ["a", "b", None]
     assert await status_of(await rig.client(GET)) == 404
     assert await status_of(await rig.client(GET.replace(b"shop", b"a.org:80"))) == 503

@@ -123,8 +123,9 @@ class Router:
         self._fallback: Service | None = None
 
     def find(self, host: bytes) -> Service | None:
-        """Return the service for a host name in lower case."""
-        return self._by_host.get(host.removesuffix(b"."), self._fallback)
+        """Return the service for a host name in lower case. In "*.example.org", the star stands for one label, as in TLS."""
+        host = host.removesuffix(b".")
+        return self._by_host.get(host) or self._by_host.get(b"*." + host.partition(b".")[2], self._fallback)
 
     def update(self, listings: Sequence[ServiceListing]) -> None:
         """Replace all services. No request that starts after this call goes to a replica that is unpublished in it."""
