@@ -83,7 +83,7 @@ def apply(
 def _show_routes(api: FleetClient, routes: Sequence[str]) -> None:
     with suppress(AdminError):  # The user may not be allowed to see the proxy.
         proxy = msgspec.convert(api.call("fleet.show", name=PROXY), Details)
-        if addresses := [task.address for task in proxy.tasks if task.state == "ready"]:
+        if addresses := sorted(task.address for task in proxy.tasks if task.state == "ready"):
             print("", text.wrapped(f"The proxy serves {', '.join(routes)} at {', '.join(addresses)}."), sep="\n")
 
 

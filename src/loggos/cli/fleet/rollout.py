@@ -31,7 +31,7 @@ class Progress:
 
     def show(self, statuses: Sequence[Status]) -> None:
         """Print what has changed."""
-        rows = [(each.name, each.state, text.progress(each), _note(each)) for each in statuses]
+        rows = [(each.name, each.state, text.progress(each), progress_note(each)) for each in statuses]
         if sys.stdout.isatty() and os.environ.get("TERM") != "dumb" and 0 < len(rows) < shutil.get_terminal_size().lines - 1:
             lines = ["", *text.table(("name", "state", "progress", "note"), rows)]
             erase = f"\x1b[{self._lines}F\x1b[J" if self._lines else ""
@@ -45,9 +45,12 @@ class Progress:
                 print(line, flush=True)
 
 
-def _note(status: Status) -> str:
+def progress_note(status: Status) -> str:
+    """Return what a workload is waiting for, or why it fails."""
     step = next((each for each in status.findings if each.kind in ("starting", "draining", "stopping")), None)
     finding = status.cause or step
+    if finding is not None and finding.kind == "unhealthy" and status.state == "rolling":
+        return "Waiting for its health check to pass."  # The check of every replica fails until it has started.
     return finding.what if finding is not None and status.state not in GOOD else ""
 
 
