@@ -54,6 +54,8 @@ class Workstation:
 def test_the_shop_is_deployed_by_the_manual_and_survives_a_machine(tmp_path):
     if not may_make_networks():
         pytest.skip("this user may not create network namespaces")
+    if shutil.which("curl") is None:
+        pytest.skip("curl is not installed")
     with ExitStack() as stack:
         network = PrivateNetwork(stack)
         machines = {number: Machine(tmp_path / str(number), network.add_machine(number)) for number in (1, 2, 3)}
