@@ -15,7 +15,6 @@ from loggos.fleet.agent.messages import AgentMessages
 from loggos.fleet.commands import AGENT, FLEET
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.registrations.registration import RegistrationManager
-from loggos.node.registrations.state_machine import RegistrationState
 
 if TYPE_CHECKING:
     from loggos.fleet.config import FleetConfig
@@ -72,8 +71,8 @@ class Agent(BaseLogListener):
 
     @property
     def is_scheduler(self) -> bool:
-        agents = [each for each in self.members.registrations if each.kind == AGENT and each.state is RegistrationState.LIVE]
-        return bool(agents) and min(each.epoch for each in agents) == self.epoch
+        # An agent that is registered but still waits for its runner does not count, because its placements would be rejected.
+        return min((node.epoch for node in self.machine.nodes if node.is_live), default=None) == self.epoch
 
     def client_addresses(self) -> list[str]:
         agents = [each for each in self.members.registrations if each.kind == AGENT]

@@ -54,6 +54,7 @@ class _Tracked:
 
     action: asyncio.Task[None] | None = None
     is_launching: bool = False
+    prepared: Launch | None = None  # kept until the runner has it, since a start that seemed to fail may have taken effect
     stop_sent: bool = False
     rejected: tuple[Command, int] | None = None  # with the task's term; it is not proposed again until one of them changes
     reported: Report | None = None
@@ -313,7 +314,7 @@ class Reconciler:
 
     async def _launch(self, task: Task, spec: WorkloadSpec, tracked: _Tracked) -> None:
         try:
-            launch = await self._prepare(task, spec, tracked)
+            launch = tracked.prepared = tracked.prepared or await self._prepare(task, spec, tracked)
         except LaunchError as error:
             tracked.ending = LastExit("not_started", 0, str(error), self.agent.env.clock.wall_ms())
             return
@@ -324,7 +325,12 @@ class Reconciler:
                 await asyncio.sleep(LEASE_WAIT_S if self.agent.log.leader else RETRY_S)
             launch = replace(launch, deadline_ms=deadline_ms)
         tracked.is_launching = False  # a cancelled start could still take effect, after the task was forgotten
-        await self.agent.runner.start(launch)
+        try:
+            await self.agent.runner.start(launch)
+        except RunnerUnavailableError as error:
+            await self._report_delay(task, str(error), tracked)
+            raise
+        tracked.prepared = None
 
     def _first_deadline_ms(self, task_id: int, lease_ms: int) -> int | None:
         """Return the deadline with which an exclusive task starts, or None while less than a third of a lease would be left."""
