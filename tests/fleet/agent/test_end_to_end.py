@@ -12,11 +12,16 @@ from pathlib import Path
 import psutil
 import pytest
 
+from loggos.app.recovery import offline_registry
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.workloads import Kind
 from loggos.host.child import lock_holders
+from loggos.host.environment import HostEnvironment
 from loggos.host.processes import child_environment
+from loggos.node.disaster_recovery import read_state
+from loggos.security.state_machine import USERS
+from loggos.streams.state_machine import STREAMS
 from tests.fleet.running import DEADLINE_S, RunningFleet, is_alive, running_fleet, service, wait_for
 from tests.reserved_ports import reserved_base
 
@@ -36,6 +41,21 @@ def processes_under(directory):
     """The processes that name `directory` in their arguments or work in it: nodes, their children, runners and tasks."""
     found = psutil.process_iter(["cmdline", "cwd"])
     return [each for each in found if str(directory) in f"{each.info['cmdline']} {each.info['cwd']}" and is_alive(each)]
+
+
+def admitted_tasks(data):
+    """The tasks whose logins the stored state of a stopped node accepts."""
+
+    async def read():
+        env, registry = HostEnvironment(data), offline_registry()
+        try:
+            await read_state(env.disk, registry)
+        finally:
+            await env.close()
+        assert registry.slot
+        return list(registry.machines[USERS].task_logins.table) + list(registry.machines[STREAMS].tasks)
+
+    return asyncio.run(read())
 
 
 @contextmanager
@@ -181,6 +201,7 @@ def test_a_restored_backup_keeps_the_workloads_and_starts_their_tasks_afresh(tmp
         (first,) = fleet.ready("single")
         fleet.cli("backup", "create", str(tmp_path / "backups"))
     fleet.cli("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "second"), "--nodes", "1")
+    assert not admitted_tasks(tmp_path / "second" / "node1")
     with up(tmp_path / "second") as (_, _, fleet):
         (second,) = fleet.ready("single")
         assert second["id"] > first["id"] and is_alive(psutil.Process(second["pid"]))

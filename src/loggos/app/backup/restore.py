@@ -35,6 +35,7 @@ from loggos.files.disaster_recovery import recover_files
 from loggos.files.restore import place_blocks, stored_size, write_block
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
+from loggos.fleet.bounds import AMOUNT_MAX
 from loggos.fleet.commands import FLEET
 from loggos.fleet.controller.commands import Lose
 from loggos.fleet.state_machine import FleetStateMachine
@@ -182,8 +183,9 @@ class Restore:
         """End the fleet's placed tasks as lost, and forget its nodes. The workloads stay, and so get fresh tasks."""
         fleet = cast(FleetStateMachine, self._registry.machines[FLEET])
         for task in [task for task in fleet.tasks if task.holds_room]:
-            fleet.tasks.put(replace(task, epoch=0, is_orphaned=True))
-            self._apply(FLEET, Lose(task=task.id, epoch=0))
+            # Its lease has long passed. It keeps its epoch, so that its end also ends its login.
+            fleet.tasks.put(replace(task, doubted_ms=-AMOUNT_MAX, is_orphaned=True))
+            self._apply(FLEET, Lose(task=task.id, epoch=task.epoch))
         fleet.nodes.replace_contents(fleet.nodes.empty_copy())
         fleet.marks.replace_contents(fleet.marks.empty_copy())
 
