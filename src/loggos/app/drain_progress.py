@@ -130,6 +130,9 @@ class DrainSurvey:
         for task in fleet.tasks_in(TaskState.PENDING):
             if task.replaces in moving and task.reason:
                 self._block(f"task {task.workload}", f"{task.workload} has no other node: see `loggos fleet why {task.workload}`")
+        for name in dict.fromkeys(task.workload for task in fleet.tasks_on(self._node) if task.id in moving and not task.run):
+            if any(task.is_active and task.health and task.node != self._node for task in fleet.open_tasks_of(name)):
+                self._block(f"task {name}", f"{name} moves once its other replicas are ready: see `loggos fleet why {name}`")
         # A singleton or a batch task has no pending successor. It stays where it is until another node has room.
         others = [each for each in fleet.nodes if each.is_live and not each.is_draining and each is not node]
         room = Room(fleet)
