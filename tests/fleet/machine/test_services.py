@@ -323,3 +323,11 @@ def test_a_service_on_every_node_returns_to_a_node_whose_drain_is_cancelled() ->
         world.event(NodeDrainChanged(1, is_draining=False))
         world.run(6)
         assert sorted(task.node for task in world.serving()) == [1, 2, 3]
+
+
+def test_an_unready_singleton_stays_on_a_draining_node_while_no_other_has_room() -> None:
+    world = World(1)
+    world.apply(service(is_exclusive=True), ticks=1)
+    world.event(NodeDrainChanged(1, is_draining=True))
+    world.run(5)
+    assert [task.id for task in world.serving()] == [1]

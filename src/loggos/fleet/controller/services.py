@@ -57,7 +57,7 @@ class Replicas:
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept for now: it may recover, and the rollout may fail.
         is_unproven = self.is_outdated(task) and task.revision != self._step.workload.stable
-        is_expendable = is_unproven or self._step.is_displaced(task)
+        is_expendable = is_unproven or (self._step.is_displaced(task) and not self._step.spec.is_exclusive)
         return task.state is TaskState.PENDING or (is_expendable and not task.is_ready)
 
     def why_old(self, task: Task) -> str:
