@@ -129,7 +129,7 @@ def test_victims_are_evicted_once_and_their_resources_go_to_the_task_that_evicte
     (high,) = board.batch("high", cpus=2, priority=5)
     victims = [command.task for command in board.round() if isinstance(command, Evict)]
     assert len(victims) == 2
-    assert board.tasks[victims[0]].reason == "Evicted for high, whose priority 5 is higher than 0."
+    assert board.tasks[victims[0]].reason == "for high, whose priority 5 is higher than 0"
     assert board.round() == []
     board.end(victims[0])
     board.batch("low")  # the victim's successor

@@ -49,9 +49,9 @@ class Reasons:
         return f"{node} had {rule}, of the nodes with {_needs(state)} free. Next was node {self._id(placed.runners_up[0].node)}."
 
     def evicted(self, evicted: Evicted) -> str:
-        """Return why a task must stop."""
+        """Return why a task must stop, in words that can follow "evicted"."""
         winner = self._cluster.groups[evicted.for_job].spec.name
-        return f"Evicted for {winner}, whose priority {evicted.for_priority} is higher than {evicted.priority}."
+        return f"for {winner}, whose priority {evicted.for_priority} is higher than {evicted.priority}"
 
     def deferred(self, placed: Placed) -> str:
         """Return why a task that has a node cannot start yet."""

@@ -62,7 +62,7 @@ class StoppingTasks:
                 self.add(self.fleet.jobs[decision.task.job], decision.placement)
             elif isinstance(decision, Placed):
                 placements.append(decision.placement)
-        if not self or (self._is_within_limits(state) and all(self._has_room(state.shape, one) for one in placements)):
+        if not self or (self._is_within_limits(state) and all(self._fits_now(state.shape, one) for one in placements)):
             return True
         for placement in placements:
             self.add(state, placement, is_stopping=False)
@@ -74,7 +74,7 @@ class StoppingTasks:
             free = free.minus(shape, devices) if is_stopping else free.plus(shape, devices)
         return free
 
-    def _has_room(self, shape: TaskShape, placement: Placement) -> bool:
+    def _fits_now(self, shape: TaskShape, placement: Placement) -> bool:
         """Return whether a task that the fleet has already placed also fits its node in the present."""
         free = self._free(self.fleet.by_name[placement.node])
         return free.plus(shape, placement.devices).fits(shape, placement.devices)
