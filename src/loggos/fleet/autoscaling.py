@@ -62,7 +62,7 @@ class ScalingWindow:
         """Record the demand at `now_s`, and return the command that changes the count, if it should change."""
         replicas = workload.replicas
         is_blind = demand is None or workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
-        if is_blind or self._expected is None or replicas > self._expected:  # the last: somebody has scaled it up by hand
+        if is_blind or self._expected is None or replicas > self._expected:  # the last: a user has scaled it up
             self._note(now_s, replicas)
         self._expected = replicas
         if demand is None or is_blind:

@@ -138,7 +138,7 @@ class AgentProcess(NodeChild):
         )
 
     def create_probe(self) -> Probe:
-        """Return the health check, which connects to the address that tasks are told to listen on."""
+        """Return the health check, which connects to the address on which tasks listen."""
         return NetworkProbe(_LOOPBACK_OF.get(self.config.host, self.config.host))
 
     def capacity(self) -> Capacity:

@@ -64,7 +64,7 @@ class Placer:
         self._retry_at = None
         try:
             commands = decide(Tables.of(context.machine), context.log.cluster_ms, context.config.id, context.epoch)
-        except InputError as error:  # the agent must go on, so that the workload or the node can be corrected
+        except InputError as error:  # the agent must continue, so that the workload or the node can be corrected
             logger.error("cannot place tasks: %s", error)
             return
         outcomes = await asyncio.gather(*map(context.propose, commands[:COMMANDS_MAX]))
