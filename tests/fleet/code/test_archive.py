@@ -33,6 +33,12 @@ def test_secrets_caches_and_ignored_files_stay_behind(tmp_path: Path) -> None:
     assert [member.name for member in list_folder(folder)] == kept
 
 
+def test_a_script_in_a_home_folder_takes_no_keys_along(tmp_path: Path) -> None:
+    keys = [".ssh/id_ed25519", ".aws/credentials", ".netrc", ".local/state/loggos/jobs/job.key", "conf/secrets/authorities.json"]
+    folder = write_files(tmp_path, dict.fromkeys([*keys, "words.py"], ""))
+    assert [member.name for member in list_folder(folder)] == ["words.py"]
+
+
 def test_equal_folders_give_equal_bytes(tmp_path: Path) -> None:
     first = write_files(tmp_path / "first", {"a.py": "1", "é/b.py": "2"})
     second = write_files(tmp_path / "second", {"é/b.py": "2", "a.py": "1", "gone/__pycache__/a.pyc": ""})

@@ -23,7 +23,10 @@ FOLDER_BYTES_MAX: Final = 256 << 20  # each task gets a copy of its own; data be
 LARGEST_NAMED: Final = 5  # files, in the error about a folder's size
 ALWAYS_IGNORED: Final = (
     ".git", ".venv", "__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache",
-    ".env", ".env.*", "*.profile", "loggos-data/",  # these hold secrets
+    ".env", ".env.*", "*.profile", "loggos-data/", "authorities.json", "job.key",  # these hold secrets
+    # So do these, which are at risk because a job's script may lie in the user's home folder.
+    ".ssh", ".gnupg", ".aws", ".azure", ".kube", ".netrc", ".pypirc", ".pgpass", ".git-credentials", ".*_history",
+    "**/.config/gcloud", "**/.docker/config.json",
 )  # fmt: skip
 # A folder with one of these is a virtual environment, the data of a node or of `loggos up` with its secrets, or a runner's.
 _FOREIGN_MARKS: Final = (("pyvenv.cfg",), ("identity.json", "journal"), ("node1/identity.json",), ("runner.lock", "tasks"))
