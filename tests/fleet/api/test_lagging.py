@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from loggos.fleet.api.calls import Arguments, FleetRight, Route
-from loggos.fleet.api.server import FleetApiServer
+from loggos.fleet.api.server import CALLS_MAX, FleetApiServer
 from loggos.node.http_server import JSON, HttpRequest
 from loggos.security.access import AccessControl, Client
 from loggos.security.basic_auth import format_basic
@@ -37,17 +37,24 @@ class LaggingNode(AccessControl):
         done(None if self._barrier == "times out" else 1)
 
 
+def server_of(node, routes):
+    security = SimpleNamespace(names=(), secrets="")
+    config = SimpleNamespace(http_names=(), host="localhost", security=security, peer_addresses=dict)
+    context = SimpleNamespace(config=config, env=SimpleNamespace(spawner=None), access=node, log=node)
+    return FleetApiServer(context, routes, Path())
+
+
+def post(server, route):
+    request = HttpRequest(f"/api/v1/{route}", "", "POST", format_basic("alice", "secret"), JSON, b"{}", Client("fleet", "::1"))
+    return server.respond(request, None, lambda: None)
+
+
 def respond(node, right, meanwhile=lambda: None):
     async def handler(call, _):
         meanwhile()
         return call.is_current
 
-    security = SimpleNamespace(names=(), secrets="")
-    config = SimpleNamespace(http_names=(), host="localhost", security=security, peer_addresses=dict)
-    context = SimpleNamespace(config=config, env=SimpleNamespace(spawner=None), access=node, log=node)
-    server = FleetApiServer(context, {"route": Route(right, Arguments, handler)}, Path())
-    request = HttpRequest("/api/v1/route", "", "POST", format_basic("alice", "secret"), JSON, b"{}", Client("fleet", "::1"))
-    response = asyncio.run(server.respond(request, None, lambda: None))
+    response = asyncio.run(post(server_of(node, {"route": Route(right, Arguments, handler)}), "route"))
     return msgspec.json.decode(response.body) if response.status == 200 else response.status
 
 
@@ -62,3 +69,24 @@ def test_rights_are_those_of_the_leader(right):
 def test_a_long_poll_returns_nothing_after_a_revocation():
     node = LaggingNode(2, "brings nothing")
     assert respond(node, FleetRight.LOGS, node.revoke) == 403
+
+
+def test_long_polls_do_not_lock_out_those_who_could_stop_their_senders():
+    async def poll(call, _):
+        await asyncio.Event().wait()
+
+    async def answer(call, _):
+        return None
+
+    async def run():
+        routes = {"watch": Route(FleetRight.USER, Arguments, poll), "follow": Route(FleetRight.LOGS, Arguments, poll)}
+        routes |= {"list": Route(FleetRight.VIEW, Arguments, answer), "stop": Route(FleetRight.SUBMIT, Arguments, answer)}
+        server = server_of(LaggingNode(2, "brings nothing"), routes)
+        server.routes["hello"] = server.routes["hello"]._replace(handler=answer)
+        polls = []
+        for flood, needed in ("watch", "list"), ("follow", "stop"):
+            polls += [asyncio.ensure_future(post(server, flood)) for _ in range(CALLS_MAX + 1)]
+            assert (await polls[-1]).status == 503
+            assert [(await post(server, route)).status for route in ("hello", needed)] == [200, 200]
+
+    asyncio.run(run())

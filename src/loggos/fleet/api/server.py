@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 PROTOCOL: Final = API  # in an agent's registration, in the response to `conf`, and in the audit log
 CONNECTIONS_MAX: Final = 128  # between calls; beyond it the oldest is closed
 CALLS_MAX: Final = 512  # at a time, most of which are long polls; with the above, within the usual 1,024 descriptors
+# Of those calls, so many stay free for higher rights. So long polls cannot lock out whoever could find and stop their senders.
+_CALLS_SPARED: Final = {FleetRight.USER: 96, FleetRight.VIEW: 32, FleetRight.LOGS: 32, FleetRight.SUBMIT: 0}
 CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
 _LOOPBACK: Final = "127.0.0.1"
 
@@ -112,8 +114,8 @@ class FleetApiServer:
         arguments = decode_arguments(request, route.arguments)
         subject = getattr(arguments, "name", None) or None
         require(self._access, call, route.right, subject)
-        if self._calls >= CALLS_MAX:
-            raise OverloadedError(f"this agent already serves {CALLS_MAX} calls: try again, or use another node")
+        if self._calls >= CALLS_MAX - _CALLS_SPARED[route.right] and name != "hello":  # which precedes a client's other calls
+            raise OverloadedError(f"this agent already serves {self._calls} calls: try again, or use another node")
         admitted()
         self._calls += 1
         try:
