@@ -13,6 +13,7 @@ from loggos.fleet.api.calls import Call
 from loggos.fleet.commands import Release, Report, Scale
 from loggos.fleet.table_rows import TaskState
 from loggos.protocols.service_watch import WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
+from loggos.security.grants import ANONYMOUS, Principal
 from tests.fleet.machine.world import World, service
 
 
@@ -57,10 +58,10 @@ class Agent:
             await asyncio.sleep(0)
         self.world.control()
 
-    async def watch(self, watcher="a", **arguments):
+    async def watch(self, watcher="a", caller=ANONYMOUS, **arguments):
         self._sequence += 1
         call = Watch(watcher, **{"sequence": self._sequence, **arguments})
-        listing = await self.endpoints.routes[WATCH_ROUTE].handler(Call(None, None), call)
+        listing = await self.endpoints.routes[WATCH_ROUTE].handler(Call(caller, None), call)
         await self.settle()
         return listing
 
@@ -164,6 +165,14 @@ async def test_traffic_is_counted_once_across_restarts_and_changes_of_agent(agen
     assert (await report("restarted", 2, 5))["api"].requests == 15
     await agent.settle(VANISH_S)
     assert agent.endpoints.traffic() == {}
+
+
+@with_agent
+async def test_a_user_who_may_not_scale_a_service_cannot_report_its_traffic(agent):
+    for user, counted in ("guest", {}), ("proxy$", {"api": Traffic(7)}):
+        for requests in 0, 7:
+            await agent.watch(user, Principal(user), traffic={"api": Traffic(requests)})
+        assert agent.endpoints.traffic() == counted
 
 
 def test_a_quantile_is_the_upper_bound_of_its_bucket():

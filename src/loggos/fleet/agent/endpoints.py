@@ -14,13 +14,18 @@ from math import inf
 from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes
+from loggos.fleet.api.rights import allows
+from loggos.fleet.bounds import WORKLOADS_MAX
 from loggos.fleet.commands import Release
 from loggos.fleet.table_rows import Task, TaskState, Workload
 from loggos.fleet.workloads import PROXY, Kind
 from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
+from loggos.security.grants import Principal
+from loggos.security.task_logins import WORKLOAD_SUFFIX
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.context import AgentContext
@@ -43,7 +48,7 @@ class Watch(Arguments, frozen=True):
     service: Annotated[str, Meta(max_length=256)] = ""
     index: int = 0
     holding: Annotated[tuple[int, ...], Meta(max_length=HOLDING_MAX)] = ()
-    traffic: dict[str, Traffic] = {}
+    traffic: Annotated[dict[str, Traffic], Meta(max_length=2 * WORKLOADS_MAX)] = {}  # some may have been removed
     wait_ms: Annotated[int, Meta(ge=0)] = 0
     is_leaving: bool = False
 
@@ -89,6 +94,7 @@ class Endpoints:
 
     async def _watch(self, caller: Call, call: Watch) -> Listing:
         """Record a watcher's report, and return the listing once it has news for the watcher, or after `wait_ms`."""
+        call = _with_trusted_traffic(call, caller.principal)
         watcher = self._record(call)
         deadline_s = self._now_s() + min(call.wait_ms, WAIT_MS_MAX) / 1000
         try:
@@ -198,6 +204,13 @@ class Endpoints:
             await self._context.propose(command)
         finally:
             del self._releasing[command.task]
+
+
+def _with_trusted_traffic(call: Watch, caller: Principal) -> Watch:
+    """Return a call without the traffic that its caller may not report. The autoscaler acts on it, so reporting is scaling."""
+    if caller.name == PROXY + WORKLOAD_SUFFIX:
+        return call
+    return replace(call, traffic={name: each for name, each in call.traffic.items() if allows(caller, FleetRight.SUBMIT, name)})
 
 
 def _has_news(watcher: _Watcher, listing: Listing, draining: list[int]) -> bool:
