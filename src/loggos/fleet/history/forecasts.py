@@ -16,7 +16,7 @@ import msgspec
 
 from loggos.fleet.agent.context import AgentUnreachableError
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes
-from loggos.fleet.api.rights import require
+from loggos.fleet.api.rights import allows
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.placement.tables import Tables
 
@@ -115,8 +115,11 @@ class PlanApi:
         return self._context.env.clock.wall_ms() // 1000
 
     def _require_on_all(self, call: Call, right: FleetRight) -> None:
-        for workload in self._context.machine.workloads:
-            require(self._context.access, call, right, workload.name)
+        user, operation = call.principal.name, right.name.lower()
+        if not all(allows(call.principal, right, workload.name) for workload in self._context.machine.workloads):
+            self._context.access.record_denial(call.principal, f"{operation} fleet", "*", call.client)
+            grant = f"loggos grant {user} fleet '*' --op {operation}"  # naming the workload would reveal it
+            raise FleetApiError(f"a plan is about all services and tasks: ask an administrator for `{grant}`", 403)
 
     async def _inputs(self, call: Call, _: Arguments) -> PlanInputs:
         forecasts = await self._exchange([])
