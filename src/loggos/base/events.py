@@ -104,6 +104,12 @@ class NodeDrainChanged(Event, frozen=True, tag="NodeDrainChanged"):
     is_draining: bool
 
 
+class UserRemoved(Event, frozen=True, tag="UserRemoved"):
+    """A user was removed. A later user may get the same name."""
+
+    name: str
+
+
 class TaskAdmitted(Event, frozen=True, tag="TaskAdmitted"):
     """A task of the fleet is about to start, and may use the cluster until `TaskEnded`. A task may be admitted repeatedly.
 

@@ -10,7 +10,16 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from loggos.base.events import Event, NodeDrainChanged, NodeRemoved, NodeReplaced, RegistrationFenced, TaskAdmitted, TaskEnded
+from loggos.base.events import (
+    Event,
+    NodeDrainChanged,
+    NodeRemoved,
+    NodeReplaced,
+    RegistrationFenced,
+    TaskAdmitted,
+    TaskEnded,
+    UserRemoved,
+)
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import commands
@@ -28,7 +37,7 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
     ID = commands.FLEET
     LEVEL = 5
     EMITS = (TaskAdmitted, TaskEnded)
-    CONSUMES = (RegistrationFenced, NodeDrainChanged, NodeRemoved, NodeReplaced)
+    CONSUMES = (RegistrationFenced, NodeDrainChanged, NodeRemoved, NodeReplaced, UserRemoved)
 
     def __init__(self) -> None:
         super().__init__(
@@ -76,7 +85,9 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
         return 0
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
-        """Apply what the cluster says about a node, and return whether that changed anything. No task ends here (F1)."""
+        """Apply what the cluster says about a node or user, and return whether that changed anything. No task ends here (F1)."""
+        if isinstance(event, UserRemoved):
+            return self._forget_submitter(event.name)
         if isinstance(event, RegistrationFenced):
             return event.part == commands.AGENT and self.fence(event.node, event.epoch, stamps)
         if isinstance(event, NodeDrainChanged):

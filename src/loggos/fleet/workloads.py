@@ -131,6 +131,11 @@ class WorkloadSpec(Record, frozen=True):
     parent: str = ""  # a batch workload whose end also stops this one
     is_run_as_submitter: bool = False  # its tasks have the name and all rights of the user who applied it, instead of `roles`
 
+    @property
+    def borrows_rights(self) -> bool:
+        """Whether the rights of its tasks depend on the user who applied it."""
+        return self.may_submit or self.is_run_as_submitter
+
 
 class QueueSpec(Record, frozen=True):
     """A queue that shares the fleet with its siblings in proportion to `weight`. The fields are those of the scheduler's."""

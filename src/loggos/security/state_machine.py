@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.events import Event, TaskAdmitted, TaskEnded
+from loggos.base.events import Event, TaskAdmitted, TaskEnded, UserRemoved
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
@@ -127,6 +127,7 @@ class UsersStateMachine(TableStateMachine):
 
     ID = USERS
     LEVEL = 5
+    EMITS = (UserRemoved,)
     CONSUMES = (TaskAdmitted, TaskEnded)
 
     def __init__(self) -> None:
@@ -222,6 +223,7 @@ class UsersStateMachine(TableStateMachine):
         self._check_not_last_admin(self._require(command.name))
         self.users.drop(command.name)
         self.task_logins.forget_submitter(command.name)
+        self.emit(UserRemoved(command.name))
         for grant in self._by_subject.of(user_subject(command.name)):
             self.grants.drop(grant)
         return 0

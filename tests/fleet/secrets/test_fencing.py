@@ -54,6 +54,9 @@ class World:
     def start(self, password: bytes = b"pw", user: str = "alice", name: str = "api", **fields: object) -> int:
         spec = WorkloadSpec(name, Kind.TASK, ("true",), default_resources(), default_timing(), count=1, **fields)
         self.apply(Apply((spec,), user=user))
+        return self.admit(name, password)
+
+    def admit(self, name: str, password: bytes) -> int:
         self.apply(CreateTasks(name, self.fleet.workloads[name].term, (NewTask(run=self.fleet.runs_of(name)[-1].id),)))
         (task,) = self.fleet.tasks_in(TaskState.PENDING)
         self.apply(Place(1, EPOCH, (Assignment(task.id, task.term, 1, EPOCH, ""),)))

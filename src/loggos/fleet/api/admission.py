@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from loggos.fleet.api.calls import Call, FleetApiError, FleetRight
 from loggos.fleet.api.rights import require
 from loggos.fleet.api.views import Refusal
-from loggos.fleet.table_rows import FleetNode
+from loggos.fleet.table_rows import FleetNode, Revision
 from loggos.fleet.workloads import WorkloadSpec
 from loggos.security.access import AccessControl
+from loggos.security.grants import Principal
+from loggos.security.task_logins import WORKLOAD_SUFFIX
 
 # The key of a fleet file, the field of Resources and of NodeOffer, and how an amount is written.
 _RESOURCES: Final[tuple[tuple[str, str, Callable[[int], str]], ...]] = (
@@ -33,6 +37,23 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
             "remove it from roles, or ask an administrator for it",
             403,
         )
+
+
+def require_rights_to_run(access: AccessControl, call: Call, revision: Revision) -> None:
+    """Raise FleetApiError unless the caller may start further tasks of a revision, which another user may have applied."""
+    require_rights(access, call, revision.spec)
+    principal = call.principal
+    if revision.spec.borrows_rights and revision.user != principal.name and not principal.is_unrestricted:
+        access.record_denial(principal, "submit as", revision.user, call.client)
+        whose = f"user {revision.user}" if revision.user else "an anonymous user"
+        advice = "apply it yourself, which gives it your rights, or ask an administrator"
+        raise FleetApiError(f"revision {revision.number} of {revision.workload} runs with the rights of {whose}: {advice}", 403)
+
+
+def with_inherited_roles(spec: WorkloadSpec, submitter: Principal) -> WorkloadSpec:
+    """Return the specification with the submitter's roles, if it runs as a submitter that is a workload and so has no others."""
+    inherits = spec.is_run_as_submitter and submitter.name.endswith(WORKLOAD_SUFFIX)
+    return replace(spec, roles=submitter.roles) if inherits else spec
 
 
 def impossible_resources(specs: Iterable[WorkloadSpec], nodes: Sequence[FleetNode]) -> list[Refusal]:

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from loggos.fleet.agent.schedules import check_cron, next_due
-from loggos.fleet.api.admission import impossible_resources, require_rights
+from loggos.fleet.api.admission import impossible_resources, require_rights, require_rights_to_run, with_inherited_roles
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes, WaitMs
 from loggos.fleet.api.proposals import commit
 from loggos.fleet.api.rights import allows, require
 from loggos.fleet.api.status import details_of, status_of
 from loggos.fleet.api.views import Applied, Details, Listing, Refusal, Submission
 from loggos.fleet.api.workload_rows import find_rows, rows_of
+from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.workload import default_proxy
 from loggos.fleet.handlers.revisions import declared_replicas
@@ -116,14 +117,15 @@ class WorkloadApi:
         for queue in arguments.queues:
             if machine.queues.get(queue.name) != queue:
                 require(access, call, FleetRight.SUBMIT, queue.name)
-        command = Apply((*arguments.specs, *self._missing_proxy(arguments.specs)), arguments.queues, call.principal.name)
+        specs = tuple(with_inherited_roles(spec, call.principal) for spec in arguments.specs)
+        command = Apply((*specs, *self._missing_proxy(specs)), arguments.queues, call.principal.name)
         refusals = impossible_resources(arguments.specs, list(machine.nodes))
-        for spec in arguments.specs:
+        for spec in specs[:APPLY_SPECS_MAX]:  # more are rejected below, and a schedule may take long to check
             if spec.cron and (problem := check_cron(spec.cron, spec.zone)):
                 refusals.append(Refusal(spec.name, "cron", problem))
         if refusals:
             return Submission(refusals=tuple(refusals))
-        applied = [self._predict(spec) for spec in machine.checked_specs(command)]
+        applied = [self._predict(spec, command.user) for spec in machine.checked_specs(command)]
         if not arguments.is_dry_run:
             await commit(self._context, command)
             self._audit(call, "apply", workloads=[each.name for each in applied], queues=[each.name for each in command.queues])
@@ -140,14 +142,14 @@ class WorkloadApi:
             return [default_proxy()]
         return [self._context.machine.spec_of(proxy)] if proxy.is_stopped or proxy.failed == proxy.revision else []
 
-    def _predict(self, spec: WorkloadSpec) -> Applied:
+    def _predict(self, spec: WorkloadSpec, user: str) -> Applied:
         machine = self._context.machine
         old = machine.workloads.get(spec.name)
         if old is None:
             return Applied(spec.name, "created", 1)
         before = machine.spec_of(old)
         changed = tuple(field for field in spec.__struct_fields__ if getattr(spec, field) != getattr(before, field))
-        if changed or old.failed == old.revision:
+        if machine.needs_revision(old, spec, user):
             return Applied(spec.name, "updated", machine.revisions_of(spec.name)[-1].number + 1, changed)
         is_scaled = spec.autoscale is None and old.replicas != declared_replicas(spec)
         return Applied(spec.name, "resumed" if old.is_stopped else "scaled" if is_scaled else "unchanged", old.revision)
@@ -157,7 +159,7 @@ class WorkloadApi:
     async def _scale(self, call: Call, arguments: SetReplicas) -> dict[str, int | bool]:
         rows = find_rows(self._context.machine, call, arguments.name)
         if arguments.replicas > rows.workload.replicas:
-            require_rights(self._context.access, call, rows.spec)
+            require_rights_to_run(self._context.access, call, rows.revisions[rows.workload.revision])
         await commit(self._context, Scale(rows.name, arguments.replicas, call.principal.name))
         self._audit(call, "scale", workload=rows.name, replicas=arguments.replicas)
         return {"before": rows.workload.replicas, "replicas": arguments.replicas, "autoscales": rows.spec.autoscale is not None}
@@ -169,7 +171,7 @@ class WorkloadApi:
         if number not in rows.revisions:
             wanted = f"revision {number}" if number else f"revision before {current}"
             raise FleetApiError(f"{rows.name} has no {wanted}: it has {', '.join(map(str, rows.revisions))}", 404)
-        require_rights(self._context.access, call, rows.revisions[number].spec)
+        require_rights_to_run(self._context.access, call, rows.revisions[number])
         await commit(self._context, Revert(rows.name, number, call.principal.name))
         self._audit(call, "revert", workload=rows.name, revision=number)
         return Applied(rows.name, "reverted", number)
@@ -181,7 +183,7 @@ class WorkloadApi:
 
     async def _start(self, call: Call, arguments: Named) -> dict[str, int]:
         rows = find_rows(self._context.machine, call, arguments.name)
-        require_rights(self._context.access, call, rows.spec)
+        require_rights_to_run(self._context.access, call, rows.revisions[rows.workload.revision])
         run = await commit(self._context, StartRun(rows.name, user=call.principal.name))
         self._audit(call, "start", workload=rows.name, run=run)
         return {"run": run}

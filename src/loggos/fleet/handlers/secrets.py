@@ -41,6 +41,13 @@ class SecretHandlers(RevisionSteps):
         self.emit(TaskAdmitted(task.id, user, command.verifier, roles, submitter, spec.may_submit))
         return 0
 
+    def _forget_submitter(self, user: str) -> bool:
+        """Rename a removed user in the revisions that act with that user's rights, so that a namesake does not lend them any."""
+        revisions = [revision for revision in self.revisions if revision.user == user and revision.spec.borrows_rights]
+        for revision in revisions:
+            self.revisions.put(replace(revision, user=f"{user} (removed)"))
+        return bool(revisions)
+
     def _set_secret(self, command: SetSecret, index: Index, stamps: Stamps) -> int:
         name = command.name
         if not is_name(name):

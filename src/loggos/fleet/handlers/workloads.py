@@ -111,10 +111,17 @@ class WorkloadHandlers(RevisionSteps):
                     advice = f"stop {owner}, or apply it without the route in the same file"
                     raise CommandRejectedError(f"{spec.name}: the route {route} belongs to the service {owner}: {advice}")
 
+    def needs_revision(self, old: Workload, spec: WorkloadSpec, user: str) -> bool:
+        """Return whether `user` adds a revision by applying `spec` to an existing workload.
+
+        A revision that failed is tried afresh, since its tasks carry the restarts and deadlines of the failure.
+        """
+        current = self.revisions[old.name, old.revision]
+        return current.spec != spec or old.failed == old.revision or (spec.borrows_rights and current.user != user)
+
     def _apply_spec(self, spec: WorkloadSpec, user: str, index: Index, stamps: Stamps) -> None:
         old = self.workloads.get(spec.name)
-        # A revision that failed is tried afresh, since its tasks carry the restarts and deadlines of the failure.
-        is_new = old is None or self.spec_of(old) != spec or old.failed == old.revision
+        is_new = old is None or self.needs_revision(old, spec, user)
         if old is None or is_new:
             number = self._add_revision(spec, user, stamps)
         else:
