@@ -125,6 +125,17 @@ async def test_a_release_is_withdrawn_for_a_watcher_that_comes_from_another_agen
 
 
 @with_agent
+async def test_a_watcher_is_remembered_while_it_may_wait_for_a_reply_that_was_lost(agent):
+    await agent.settle(RETURN_S)
+    await agent.watch(wait_ms=5000)
+    await agent.drain_one()
+    await agent.settle(8.0)
+    assert agent.is_draining()
+    await agent.settle(1.1)
+    assert not agent.is_draining()
+
+
+@with_agent
 async def test_an_agent_that_has_just_started_waits_for_its_watchers_to_return(agent):
     await agent.drain_one()
     await agent.settle(RETURN_S - 0.1)

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 RETURN_S: Final = 3.0  # after the agent's start; a watcher that has no agent tries every second
 VANISH_S: Final = 5.0  # from a reply until a watcher that has not called again is forgotten
+MOVE_S: Final = 4.0  # from the end of its poll until a watcher whose reply was lost has given up and called another agent
 RECHECK_S: Final = 1.0  # while a task is unreleased, for watchers that vanish and proposals that fail
 IDLE_S: Final = 60.0
 WATCHERS_MAX: Final = 1_000  # each holds a connection, and costs a listing for each change
@@ -109,7 +110,7 @@ class Endpoints:
                 await self._context.changed(left_s)
         finally:
             if watcher.call is call:
-                watcher.vanishes_s = self._now_s() + VANISH_S
+                watcher.vanishes_s = max(self._now_s() + VANISH_S, deadline_s + MOVE_S)
 
     def _record(self, call: Watch) -> _Watcher:
         self._forget_vanished()
