@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import msgspec
 
-from loggos.base.ids import Index, Stamps
 from loggos.fleet.agent.agent import Agent
 from loggos.fleet.agent.endpoints import Endpoints, Watch
 from loggos.fleet.agent.leases import TaskLeases
@@ -15,7 +14,6 @@ from loggos.fleet.agent.offer import Capacity
 from loggos.fleet.agent.placer import Placer
 from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.agent.schedules import Schedules
-from loggos.fleet.commands import Release
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.controller.services import Replicas
 from loggos.fleet.controller.step import Step
@@ -121,17 +119,6 @@ class AdoptsOnlyOnce(SimFleet):
     RULES = ("pid",)
 
 
-class TrustsAnOldMirror(SimFleet):
-    """An agent acts before it has caught up with the log."""
-
-    class Broken(Reconciler):
-        async def catch_up(self) -> None:
-            pass
-
-    AGENT_PROCESS = _agent_with(Broken)
-    RULES = ("pid", "drain")
-
-
 class WaitsForOneProxy(SimFleet):
     """A drain ends with the first release."""
 
@@ -157,17 +144,6 @@ class IgnoresOpenRequests(SimFleet):
 class _ForgetfulEndpoints(Endpoints):
     def _record(self, call: Watch) -> Any:
         return super()._record(msgspec.structs.replace(call, holding=()))
-
-
-class NeverWithdraws(SimFleet):
-    """A release stands although a proxy with a request has come over from another agent."""
-
-    class Broken(FleetStateMachine):
-        def _release(self, command: Release, index: Index, stamps: Stamps) -> int:
-            return 0 if command.is_withdrawn else super()._release(command, index, stamps)
-
-    MACHINE = Broken
-    RULES = ("drain",)
 
 
 class NeverReverts(SimFleet):

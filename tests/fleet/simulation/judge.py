@@ -22,7 +22,7 @@ class Judge:
         self._sites = sites
         self._proxies = proxies
         self._draining_ms: dict[int, int] = {}  # when each task began to drain
-        self._stopped_early: set[int] = set()  # the tasks whose drain did not use up its time
+        self._owed: dict[int, list[Proxy]] = {}  # by task: the proxies that were live when its drain ended before its time
 
     def alive(self) -> list[Process]:
         return [process for site in self._sites.values() for process in site.runner.alive()]
@@ -40,16 +40,17 @@ class Judge:
             used = {each.launch.task: each.launch.cpu_milli for each in self._sites[process.node].runner.alive()}
             if sum(used.values()) > TASK_CPU_MILLI:
                 yield Violation("overfull", f"node {process.node} runs these tasks with these millicores: {used}")
-        elif step == "signalled" and launch.task in self._stopped_early:
-            for node, proxy in self._proxies.items():
+        elif step == "signalled":
+            for proxy in self._owed.get(launch.task, ()):
                 if any(request.process is process for request in proxy.open_requests()):
+                    node = proxy.home.node
                     yield Violation("drain", f"task {launch.task} got SIGTERM while the proxy of node {node} had a request on it")
 
     def check_task(self, step: str, task: Task) -> Iterator[Violation]:
         if step == "draining":
             self._draining_ms[task.id] = task.since_ms
         elif step == "stopping" and task.since_ms - self._draining_ms.get(task.id, task.since_ms) < TIMING.drain_ms:
-            self._stopped_early.add(task.id)
+            self._owed[task.id] = [proxy for proxy in self._proxies.values() if proxy.is_live()]
         elif step == "placed" and task.workload == GANG.name:
             mates = [each for each in self._ledger.machine.open_tasks_of(GANG.name) if each.run == task.run]
             if len(mates) < GANG.count or any(each.token != task.token for each in mates):

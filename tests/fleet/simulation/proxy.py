@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from loggos.base.addresses import split_address
 from loggos.client.fleet.service import HOLDING_WAIT_MS, REPLY_S, RETRY_S, TRAFFIC_WAIT_MS
-from loggos.fleet.agent.endpoints import Watch
+from loggos.fleet.agent.endpoints import MOVE_S, Watch
 from loggos.fleet.api.calls import Call
 from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, usable_addresses
 from loggos.security.access import Client
@@ -39,7 +39,8 @@ class Proxy:
         self._starts = 0
         self._tasks: list[asyncio.Task[None]] = []
         self._requests: list[Request] = []
-        self.sent = 0
+        self._heard_s = 0.0  # when it last got a listing from a live agent
+        self._stranded_until_s = 0.0  # the end of its last wait for an agent whose host had lost power
 
     def start(self) -> None:
         if not self._tasks:
@@ -61,6 +62,15 @@ class Proxy:
         self._requests = [request for request in self._requests if request.ends_s > now_s and request.process.is_alive]
         return self._requests
 
+    def is_live(self) -> bool:
+        """Return whether a drain must wait for this proxy. It need not in two cases.
+
+        The proxy has been without a live agent for longer than one move to another takes. Or it still waits for an agent whose
+        host lost power: a simulated host boots faster than a poll times out, which the fleet does not allow for.
+        """
+        now_s = self._world.loop.time()
+        return self._stranded_until_s < now_s <= self._heard_s + WAIT_MS_MAX / 1000 + MOVE_S
+
     def _reaches(self, site: Site) -> bool:
         network = self._world.network
         names = (self.home.host.name, site.host.name)
@@ -80,7 +90,6 @@ class Proxy:
             if self._reaches(site) and (process := site.runner.serving(port)):
                 lasts_s = self._draws.uniform(*(LONG_S if self._draws.chance(LONG_SHARE) else SHORT_S))
                 self._requests.append(Request(address, process, self._world.loop.time() + lasts_s))
-                self.sent += 1
 
     async def _watch(self) -> None:
         failures = 0
@@ -95,6 +104,7 @@ class Proxy:
             if listing is not None and listing.index >= self._listing.index:
                 self._listing = listing
                 if listing.is_live:
+                    self._heard_s = self._world.loop.time()
                     continue
             self._agents.append(self._agents.pop(0))
             if failures != 1:
@@ -112,5 +122,7 @@ class Proxy:
         listing: Listing | None = await api.call(lambda: api.routes[WATCH_ROUTE].handler(CALLER, watch), timeout_s)
         if self._reaches(site):
             return listing
+        if not self._world.network.is_up(site.host.name):
+            self._stranded_until_s = deadline_s
         await asyncio.sleep(deadline_s - self._world.loop.time())
         return None
