@@ -16,6 +16,8 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption
 from loggos.protocols.service_watch import Replica, ServiceListing
 
 DEFAULT_PORT: Final = 8000
+BASE_MIB: Final = 64  # of the process without clients. Half of the rest is for buffers, since their sizes are estimates.
+BUFFERS_MIB_MIN: Final = 4
 CERTIFICATE_VARIABLE: Final = "LOGGOS_PROXY_CERTIFICATE"  # in a task, these two name the secrets that [proxy] sets
 KEY_VARIABLE: Final = "LOGGOS_PROXY_KEY"
 
@@ -23,6 +25,7 @@ _ROUTE_HELP: Final = "Send requests for HOST (or * for any) to fixed addresses i
 _POLICY_HELP: Final = "The balancing policy of the fixed routes. [default: least_request]"
 _CERT_HELP: Final = "Serve HTTPS with this PEM certificate chain."
 _KEY_HELP: Final = "The certificate's private key. [default: in the file of --cert]"
+_MEMORY_HELP: Final = "The MiB of memory to stay within, by closing slow clients."
 _TRUST_HELP: Final = "Keep the X-Forwarded-* headers of clients. Use it only behind another proxy that sets them."
 
 
@@ -36,6 +39,7 @@ def proxy(
     timeout: Annotated[float, typer.Option(min=0.1, help="Seconds that a request may pass without any data.")] = 60.0,
     stop_timeout: Annotated[float, typer.Option(min=0, help="Seconds for requests in flight after SIGTERM.")] = 8.0,
     connections: Annotated[int, typer.Option(min=1, help="The most client connections.")] = 10_000,
+    memory: Annotated[int, typer.Option(envvar="LOGGOS_PROXY_MEMORY", metavar="MIB", min=1, help=_MEMORY_HELP)] = 256,
     trust_forwarded: Annotated[bool, typer.Option("--trust-forwarded", help=_TRUST_HELP)] = False,
     cluster: ClusterOption = DEFAULT_CLUSTER,
     as_json: Annotated[bool, typer.Option("--json", help="Print the address as JSON.")] = False,
@@ -51,7 +55,11 @@ def proxy(
         raise ConfigError("--policy applies only to --route: set a service's policy in its fleet file")
     listener = Listener(host, port, tls_context(cert, key), as_json)
     settings = Settings(
-        connections_max=connections_allowed(connections), silence_s=timeout, stop_s=stop_timeout, trusts_forwarded=trust_forwarded
+        connections_max=connections_allowed(connections),
+        memory_bytes_max=max((memory - BASE_MIB) // 2, BUFFERS_MIB_MIN) << 20,
+        silence_s=timeout,
+        stop_s=stop_timeout,
+        trusts_forwarded=trust_forwarded,
     )
     run_proxy(listener, settings, fixed_services(route, policy) if route else fleet_client(cluster))
 

@@ -109,7 +109,7 @@ class Rig:
         return await self.client(request), await self.accept(until)
 
     def _peer(self, reader, writer):
-        self._stack.callback(writer.transport.abort)
+        self._stack.callback(lambda: writer.transport.abort())  # this also keeps the writer, which closes when it is collected
         return Peer(reader, writer)
 
 

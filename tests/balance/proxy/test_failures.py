@@ -13,6 +13,7 @@ from tests.balance.proxy.rig import GET, OK, POST, eventually, with_proxy
 
 HANDSHAKE = b"GET / HTTP/1.1\r\nHost: shop\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n\r\n"
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+ENDLESS = bytes(2 << 20)  # more than the kernel buffers for a client
 
 
 async def status_of(client):
@@ -105,6 +106,25 @@ async def test_a_post_survives_a_connection_that_the_replica_has_just_closed(rig
     connection.data_received(POST)  # before the event loop sees the close
     (await rig.accept(b"body")).send(OK)
     await client.expect(OK)
+
+
+@with_proxy()
+async def test_the_refusal_of_an_upload_reaches_the_client_although_the_replica_resets_the_connection(rig):
+    """Sending the rest of the body failed before the response was read, which turned a 413 into a 502 (apisix#13366)."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        rig.route(f"127.0.0.1:{listener.getsockname()[1]}")
+        client = await rig.client(b"POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: 1000000\r\n\r\n")
+        await eventually(lambda: any(each.exchange and each.exchange.upstream for each in rig.proxy.connections))
+        with listener.accept()[0] as replica:
+            await eventually(lambda: select.select([replica], [], [], 0)[0])
+            replica.sendall(b"HTTP/1.1 413 Large\r\nContent-Length: 0\r\n\r\n")
+    (connection,) = rig.proxy.connections
+    poller = select.poll()
+    poller.register(connection.exchange.upstream.transport.get_extra_info("socket").fileno(), select.POLLHUP)
+    assert poller.poll(30_000)
+    connection.data_received(bytes(1000))  # before the event loop sees the response
+    connection.exchange.upstream.transport.pause_reading()
+    assert await status_of(client) == 413
 
 
 @with_proxy(upstream_idle_s=0.05)
@@ -213,6 +233,21 @@ async def test_at_the_limit_an_idle_connection_makes_space_and_a_busy_one_does_n
     assert await (await rig.client()).rest() == b""
     replica.send(OK)
     await first.expect(OK)
+
+
+@pytest.mark.parametrize("stall", ["head", "download"])
+@with_proxy(memory_bytes_max=1 << 20)
+async def test_slow_clients_together_hold_bounded_memory_and_spare_the_others(rig, stall, caplog):
+    patient, replica = await rig.forwarded(GET)
+    for _ in range(60 if stall == "head" else 24):
+        client = await rig.client(GET[:-2] + b"A: " + b"a" * 30_000 if stall == "head" else GET)
+        if stall == "download":
+            client.writer.transport.pause_reading()
+            (await rig.accept()).send(b"HTTP/1.1 200 OK\r\n\r\n" + ENDLESS)
+    await eventually(lambda: "to stay within" in caplog.text)
+    assert sum(connection.held_bytes() for connection in rig.proxy.connections) < 2 << 20
+    replica.send(OK)
+    await patient.expect(OK)
 
 
 @with_proxy()

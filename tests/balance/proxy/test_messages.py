@@ -19,6 +19,7 @@ BAD_REQUESTS = {
     "bare CR": START + b"A: b\rC: d\r\n\r\n",
     "NUL": START + b"A: b\0\r\n\r\n",
     "tab in the target": b"GET /a\tb HTTP/1.1\r\nHost: shop\r\n\r\n",
+    "no target": b"CONNECT  HTTP/1.1\r\nHost: shop\r\n\r\n",
     "no host": b"GET / HTTP/1.1\r\n\r\n",
     "two hosts": START + b"Host: other\r\n\r\n",
     "invalid host": b"GET / HTTP/1.1\r\nHost: a@b/c\r\n\r\n",
@@ -65,6 +66,11 @@ async def test_heads_are_rebuilt_without_hop_by_hop_and_forged_fields(rig):
     replica.send(b"HTTP/1.1 200 OK\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\ncontent-length:2\r\n\r\nok")
     await client.expect(OK)
     assert await replica.rest() == b""
+
+
+@pytest.mark.parametrize("name", [b"X-Forwarded_For", b"X_Real-IP", b"X-Forwarded-Ssl", b"X-Forwarded-Prefix"])
+def test_no_spelling_of_a_forwarded_field_is_passed_on(name):
+    assert b"forged" not in Request(GET[:-2] + name + b": forged\r\n\r\n").rebuilt(b"::1", b"http", trusts_forwarded=False)
 
 
 def test_a_trusted_client_extends_the_forwarded_fields():
@@ -214,6 +220,16 @@ async def test_a_truncated_response_stays_truncated(rig):
     await client.until(b"a\r\n")
     replica.close()
     assert await client.rest() == b""
+
+
+@with_proxy()
+async def test_a_truncated_response_that_would_end_with_its_connection_ends_with_a_reset(rig):
+    client, replica = await rig.forwarded(GET.replace(b"1.1", b"1.0"))
+    replica.send(CHUNKED_OK + b"1\r\na\r\n")
+    await client.until(b"\r\n\r\na")
+    replica.close()
+    with pytest.raises(ConnectionResetError):
+        await client.reader.read()
 
 
 @with_proxy()

@@ -7,6 +7,7 @@
     routing.py      which service gets a host name, and each service's balancer and counters
     heads.py        parses and rebuilds the heads of requests and responses, without I/O
     bodies.py       finds the end of a body, without I/O
+    memory.py       the bound on what all clients hold together
     settings.py     timeouts and limits
 
 No byte of a head or of chunk framing is forwarded as it was received. So a replica cannot disagree with the proxy about where a

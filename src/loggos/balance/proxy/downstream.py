@@ -9,6 +9,9 @@ Every state has a deadline, which the server's one timer checks.
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, cast
 
@@ -17,7 +20,9 @@ from httptools import HttpRequestParser
 from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.exchange import Exchange
 from loggos.balance.proxy.heads import Request, check_start, error_response, find_head_end
+from loggos.balance.proxy.memory import CONNECTION_BYTES, TLS_BUFFERS, TLS_BYTES
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX
+from loggos.host.tls import STEP_BYTES
 
 if TYPE_CHECKING:
     from loggos.balance.proxy.server import Proxy
@@ -27,8 +32,8 @@ class ClientConnection(asyncio.Protocol):
     """The protocol of one accepted connection. `peer` is the client's IP address, which is also the key of hashing policies."""
 
     __slots__ = (
-        "_has_sent_eof", "_input", "_is_closing", "_is_paused", "_is_waiting", "_proxy", "_scheme", "_unsent_bytes", "deadline_s",
-        "exchange", "is_blocked", "is_stopping", "peer", "settings", "transport",
+        "_has_sent_eof", "_input", "_is_closing", "_is_paused", "_is_waiting", "_largest_bytes", "_proxy", "_scheme",
+        "_unsent_bytes", "deadline_s", "exchange", "is_aborted", "is_blocked", "is_stopping", "peer", "settings", "transport",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, scheme: bytes) -> None:
@@ -37,6 +42,7 @@ class ClientConnection(asyncio.Protocol):
         self.deadline_s = monotonic() + self.settings.head_s
         self.is_blocked = False  # the client reads more slowly than the proxy writes
         self.is_stopping = False  # the next response is the last one
+        self.is_aborted = False
         self._proxy = proxy
         self._scheme = scheme
         self._input = b""
@@ -45,6 +51,7 @@ class ClientConnection(asyncio.Protocol):
         self._is_closing = False
         self._unsent_bytes = 0  # at the last deadline while closing
         self._has_sent_eof = False
+        self._largest_bytes = 0  # of one piece of data in either direction
 
     # --- the transport's callbacks ----------------------------------------------------------------------------------------------
 
@@ -54,11 +61,13 @@ class ClientConnection(asyncio.Protocol):
         self.peer: bytes = address[0].encode() if address else b""
         if not address or not self._proxy.admit(self):
             self.abort()
+        self._proxy.budget.spend(self.held_bytes())
 
     def data_received(self, data: bytes) -> None:
         if not self._is_closing:
             self._input += data
             self.advance()
+            self.count(len(data))
 
     def eof_received(self) -> bool:
         """Keep the connection open, because a client may finish sending before it reads its responses."""
@@ -82,6 +91,21 @@ class ClientConnection(asyncio.Protocol):
         if self.exchange is not None and self.exchange.upstream is not None:
             self.exchange.upstream.transport.resume_reading()
         self.advance()
+
+    # --- memory -----------------------------------------------------------------------------------------------------------------
+
+    def count(self, size_bytes: int) -> None:
+        """Count a piece of data from or for the client. This may close any connection."""
+        if size_bytes > self._largest_bytes:
+            self._largest_bytes = size_bytes
+        self._proxy.budget.spend(size_bytes)
+
+    def held_bytes(self) -> int:
+        """Return about how much memory the connection and its exchange take."""
+        held = CONNECTION_BYTES + len(self._input) + self.transport.get_write_buffer_size()
+        if self._scheme == b"https":
+            held += TLS_BYTES + TLS_BUFFERS * min(self._largest_bytes, STEP_BYTES)
+        return held + (self.exchange.held_bytes() if self.exchange is not None else 0)
 
     # --- requests ---------------------------------------------------------------------------------------------------------------
 
@@ -174,7 +198,7 @@ class ClientConnection(asyncio.Protocol):
         if self._is_closing:
             self._end_closing()
         elif self.is_blocked:
-            self.abort()
+            self.reset()
         elif exchange is not None and exchange.takes_body and exchange.upstream is not None:
             exchange.fail(408, f"the request's body stalled for {self.settings.silence_s:g} s")
         elif exchange is not None:
@@ -193,7 +217,15 @@ class ClientConnection(asyncio.Protocol):
     def abort(self) -> None:
         """Close at once, and drop what has not been sent."""
         self._stop_input()
+        self.is_aborted = True
         self.transport.abort()
+
+    def reset(self) -> None:
+        """Abort with a TCP reset, which also frees the kernel's buffers, and which no client takes for the end of a response."""
+        if not self.transport.is_closing():
+            with suppress(OSError):
+                self.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.abort()
 
     def _close(self, *, lingers: bool) -> None:
         """Close once the output is sent.

@@ -5,7 +5,7 @@ A request is tried on another replica as long as the client has seen nothing of 
 - no replica has received any of it, whatever its method; or
 - it is idempotent (RFC 9110, section 9.2.2), and small enough to have been kept.
 
-A response that breaks off later aborts the client's connection, so that the client cannot take it for a complete one. After a 101
+A response that breaks off later resets the client's connection, so that the client cannot take it for a complete one. After a 101
 the exchange is a tunnel: both bodies then last until a connection closes.
 """
 
@@ -30,6 +30,7 @@ from loggos.balance.proxy.heads import (
     check_start,
     find_head_end,
 )
+from loggos.balance.proxy.memory import CONNECTION_BYTES
 from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVERIES_MAX
 
 if TYPE_CHECKING:
@@ -68,6 +69,13 @@ class Exchange:
         self._began_s = now_s
         self._attempt_s = now_s
         service.meter.began(now_s)
+
+    def held_bytes(self) -> int:
+        """Return about how much memory the exchange takes."""
+        held = CONNECTION_BYTES + self.request.fields.held_bytes() + len(self._kept or b"") + len(self._head_start)
+        if self.response is not None:
+            held += self.response.fields.held_bytes()
+        return held + (self.upstream.transport.get_write_buffer_size() if self.upstream is not None else 0)
 
     # --- the request ------------------------------------------------------------------------------------------------------------
 
@@ -276,14 +284,14 @@ class Exchange:
         self.client.exchange_finished(self, now_s)
 
     def fail(self, status: int, reason: str) -> None:
-        """End with an error of the proxy's own or, if the response has begun, by aborting the client's connection."""
+        """End with an error of the proxy's own or, if the response has begun, by resetting the client's connection."""
         if status >= 500:
             self._service.log_failure(self._replica, reason)
         self._end(monotonic(), ok=False if status >= 500 and not self._tunnel_s else None)
         if self.response is None:
             self.client.reject(status, reason, has_body=self.request.method != b"HEAD")
         else:
-            self.client.abort()
+            self.client.reset()
 
     def abandon(self) -> None:
         """End because the client has gone."""

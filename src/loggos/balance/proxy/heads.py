@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 from http import HTTPStatus
+from itertools import product
 from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser, HttpResponseParser
@@ -27,18 +28,16 @@ UPGRADE: Final = b"Connection: upgrade\r\nUpgrade: websocket\r\n"
 _IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))  # RFC 9110, section 9.2.2
 _HOP_BY_HOP: Final = (b"connection", b"keep-alive", b"proxy-connection", b"te", b"trailer", b"transfer-encoding", b"upgrade")
 _FORWARDED: Final = (
-    b"x-forwarded-for",
-    b"x-forwarded-host",
-    b"x-forwarded-proto",
-    b"x-forwarded-port",
+    *(b"x-forwarded-" + name for name in b"for host port prefix proto protocol scheme server ssl".split()),
     b"x-real-ip",
     b"forwarded",
 )
 _HELD_IN_RESPONSES: Final = frozenset((*_HOP_BY_HOP, b"content-length", LOAD_FIELD))
 _HELD_IN_REQUESTS: Final = frozenset(
     # WSGI servers may read "_" as "-", and CGI turns the field Proxy into the variable HTTP_PROXY.
-    [spelling for name in (*_HOP_BY_HOP, *_FORWARDED, b"content-length") for spelling in (name, name.replace(b"-", b"_"))]
-    + [b"host", b"proxy"]
+    name.replace(b"-", b"%c") % separators
+    for name in (*_HOP_BY_HOP, *_FORWARDED, b"content-length", b"host", b"proxy")
+    for separators in product(b"-_", repeat=name.count(b"-"))
 )
 _AUTHORITY: Final = re.compile(rb"(\[[0-9A-Fa-f:.]+\]|[0-9A-Za-z._~%-]*)(?::[0-9]*)?")
 _ABSOLUTE_TARGET: Final = re.compile(rb"https?://([^/?]+)/?(.*)", re.IGNORECASE)
@@ -47,6 +46,7 @@ _CONTENT_LENGTH: Final = b"Content-Length: %d\r\n"
 _SLASH: Final = ord("/")
 _SIZE_DIGITS_MAX: Final = 18  # so that a size fits into the 64 bits of any replica
 _CHECKED_EARLY_BYTES: Final = 1 << 10  # of an incomplete head, which is checked again whenever it grows
+_LINE_BYTES: Final = 48  # the memory of a field's line beyond its text
 _CACHED_MAX: Final = 64  # parsed host names and status lines, of which a site has few
 
 Parser = type[HttpRequestParser | HttpResponseParser]
@@ -77,10 +77,11 @@ class Fields:
     `size_bytes` is the Content-Length, or None.
     """
 
-    __slots__ = ("_held_names", "held", "is_chunked", "keeps_alive", "lines", "names_websocket", "size_bytes")
+    __slots__ = ("_held_names", "head_bytes", "held", "is_chunked", "keeps_alive", "lines", "names_websocket", "size_bytes")
 
     def __init__(self, head: bytes, parser: Parser, held_names: frozenset[bytes], is_http11: bool) -> None:
         self._held_names = held_names
+        self.head_bytes = len(head)
         self.lines: list[bytes] = []
         self.held: dict[bytes, bytes] = {}
         try:
@@ -107,6 +108,10 @@ class Fields:
             is_ambiguous = not is_http11 or self.size_bytes is not None  # RFC 9112, section 6.1
             if is_ambiguous or held[b"transfer-encoding"].lower() != b"chunked":
                 raise BadMessageError("Transfer-Encoding must be just chunked, in HTTP/1.1, and without Content-Length")
+
+    def held_bytes(self) -> int:
+        """Return about how much memory the fields take."""
+        return self.head_bytes + _LINE_BYTES * len(self.lines)
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """Called by httptools for each field."""
@@ -135,7 +140,7 @@ class Request:
 
     def __init__(self, head: bytes) -> None:
         words = head.partition(b"\r\n")[0].split(b" ")
-        if len(words) != 3 or words[2] not in (b"HTTP/1.1", b"HTTP/1.0"):
+        if len(words) != 3 or not words[1] or words[2] not in (b"HTTP/1.1", b"HTTP/1.0"):
             raise BadMessageError("the request line is not METHOD TARGET HTTP/1.1")
         self.method, self._target, version = words
         self.is_http11 = version == b"HTTP/1.1"

@@ -54,7 +54,8 @@ class Meter:
 
     def traffic(self, now_s: float) -> Traffic:
         """Return the counts, in which requests in flight have been busy until `now_s`."""
-        return Traffic(self._requests, self._errors, round((self._busy_s + self.in_flight * now_s) * 1e6), dict(self._latency))
+        busy_us = max(round((self._busy_s + self.in_flight * now_s) * 1e6), 0)
+        return Traffic(self._requests, self._errors, busy_us, dict(self._latency))
 
 
 class Service:
@@ -110,8 +111,9 @@ class Service:
 class Router:
     """The routed services, by host name.
 
-    A host without a route goes to the service with the route "*" or, if only one service is routed, to that one. Of several
-    services with the same route, the first by name that has a published replica gets it.
+    The route "*.example.org" stands for one more label, as in a certificate. A host without a route goes to the service with the
+    route "*" or, if only one service is routed, to that one. Of several services with the same route, the first by name that has
+    a published replica gets it.
     """
 
     def __init__(self, settings: Settings, spawn: Spawn) -> None:

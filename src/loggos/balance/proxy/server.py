@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -12,8 +13,9 @@ from time import monotonic
 from typing import Final
 
 from loggos.balance.proxy.downstream import ClientConnection
+from loggos.balance.proxy.memory import MemoryBudget
 from loggos.balance.proxy.routing import Router
-from loggos.balance.proxy.settings import Settings
+from loggos.balance.proxy.settings import UNSENT_BYTES_MAX, Settings
 from loggos.balance.proxy.upstream import Spawn
 from loggos.host.tls import TlsConnection
 
@@ -28,12 +30,20 @@ class _Encrypted(TlsConnection):
 
     def __init__(self, application: ClientConnection, context: ssl.SSLContext) -> None:
         super().__init__(application)
+        self._client = application
         self._context = context
+        self._handshake_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.start_tls(self._context, is_server=True)
         self.attach()
+
+    def receive_in_steps(self, data: bytes) -> None:
+        super().receive_in_steps(data)
+        if self.is_handshaking:  # OpenSSL keeps all of an incomplete message
+            self._handshake_bytes += len(data)
+            self._client.count(self._handshake_bytes)
 
 
 class Proxy:
@@ -43,6 +53,7 @@ class Proxy:
         self.settings = settings
         self.router = Router(settings, spawn)
         self.connections: dict[ClientConnection, None] = {}
+        self.budget = MemoryBudget(settings.memory_bytes_max, self.connections)
         self._loop = asyncio.get_running_loop()
         self._listeners: list[asyncio.Server] = []
         self._timer: asyncio.TimerHandle | None = None  # runs only while there are connections
@@ -57,6 +68,9 @@ class Proxy:
 
         listener = await self._loop.create_server(accept, host, port, backlog=BACKLOG)
         self._listeners.append(listener)
+        for listening in listener.sockets:
+            with suppress(OSError):  # accepted sockets inherit it
+                listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         return int(listener.sockets[0].getsockname()[1])
 
     def admit(self, connection: ClientConnection) -> bool:
@@ -109,7 +123,10 @@ class Proxy:
         """Close all connections at once, and end the background tasks."""
         self._stop_listening()
         for connection in list(self.connections):
-            connection.abort()
+            if connection.exchange is None:
+                connection.abort()
+            else:
+                connection.reset()
         self.router.update(())
         if self._timer is not None:
             self._timer.cancel()

@@ -11,6 +11,7 @@ CHUNK_LINE_BYTES_MAX: Final = 1 << 10  # a chunk's size and extensions
 BUFFER_BYTES_MAX: Final = 64 << 10  # of a client's input that waits, and of a request that is kept for a retry
 DELIVERIES_MAX: Final = 3  # of an idempotent request, so that one that crashes its server cannot take down a whole service
 ATTEMPTS_MAX: Final = 8  # of any request, including those that reached no replica
+UNSENT_BYTES_MAX: Final = 128 << 10  # in the kernel for one client, instead of 4 MiB; cgroup v2 charges it to the proxy
 DEFAULT_POLICY: Final = "least_request"
 
 
@@ -19,6 +20,7 @@ class Settings:
     """What can be set for one proxy. A timeout may be noticed up to `tick_s` late."""
 
     connections_max: int = 10_000  # of clients
+    memory_bytes_max: int = 96 << 20  # that all clients hold together
     head_s: float = 10.0  # for a TLS handshake and the head of a request
     idle_s: float = 75.0  # between a client's requests; longer than the 60 s after which cloud load balancers close theirs
     silence_s: float = 60.0  # during a request, without a byte in either direction

@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import logging
+import os
 import sys
 import termios
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
-from loggos.balance.proxy.settings import Settings
+from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, Settings
 from loggos.base.addresses import split_address
 
 if TYPE_CHECKING:
@@ -41,7 +43,9 @@ class UpstreamConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.exchange is not None:
+            client = self.exchange.client
             self.exchange.response_received(data)
+            client.count(len(data))
         else:  # such as a 408 before a close; it must not be taken for the response to the next request
             self.abort()
 
@@ -50,9 +54,14 @@ class UpstreamConnection(asyncio.Protocol):
             self.exchange.upstream_closed(self._unacknowledged_bytes())
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.replica.idle.pop(self, None)
+        if self.exchange is not None:
+            # A replica that refuses an upload resets the connection, and a write may fail before its response was read.
+            with suppress(OSError):
+                if unread := os.read(self.transport.get_extra_info("socket").fileno(), BUFFER_BYTES_MAX):
+                    self.data_received(unread)
         if self.exchange is not None:
             self.exchange.upstream_failed("the replica reset the connection")
+        self.replica.idle.pop(self, None)
 
     def pause_writing(self) -> None:
         self.is_blocked = True

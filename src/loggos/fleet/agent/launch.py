@@ -38,6 +38,8 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         "LOGGOS_WORKLOAD": spec.name,
         "LOGGOS_TOKEN": str(task.token),
     }
+    if spec.name == PROXY:
+        own["LOGGOS_PROXY_MEMORY"] = str(spec.resources.memory_mib)
     if task.devices:
         own["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, task.devices))
     return Launch(
