@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import ceil
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 WATCH_ROUTE: Final = "service.watch"
 WAIT_MS_MAX: Final = 5_000  # the longest poll
 BUCKETS_PER_DOUBLING: Final = 8  # latency buckets are 9 % wide, which is fine enough for a p99
+
+Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]  # so that no report can overflow a float
 
 
 class Replica(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -63,10 +65,10 @@ class Traffic(msgspec.Struct, frozen=True):
     - `latency`: requests by bucket. The bucket b holds latencies up to 2 ** (b / BUCKETS_PER_DOUBLING) microseconds.
     """
 
-    requests: int = 0
-    errors: int = 0
-    busy_us: int = 0
-    latency: dict[int, int] = {}
+    requests: Count = 0
+    errors: Count = 0
+    busy_us: Count = 0
+    latency: dict[int, Count] = {}
 
     def plus(self, other: Traffic) -> Traffic:
         """Return the sum of both counts."""

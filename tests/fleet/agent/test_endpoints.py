@@ -145,6 +145,30 @@ async def test_an_agent_that_has_just_started_waits_for_its_watchers_to_return(a
 
 
 @with_agent
+async def test_a_watcher_that_changes_agents_during_a_drain_still_holds_it(agent):
+    await agent.settle(RETURN_S)
+    agent.world.do(Scale("api", 1))
+    await agent.settle()
+    await agent.settle()
+    (task,) = agent.machine.tasks_in(TaskState.DRAINING)
+    listing = await agent.watch("new")
+    assert agent.machine.tasks[task.id].released_by == (1,)
+    await agent.watch("new", is_leaving=True)
+    await agent.watch("moved", index=listing.index, holding=(task.id,))
+    agent.world.do(Release(2, agent.world.hosts[2].epoch, task.id))  # its earlier agent has restarted
+    await agent.settle()
+    assert agent.is_draining()
+    await agent.watch("moved", index=listing.index)
+    assert not agent.is_draining()
+
+
+@pytest.mark.parametrize("traffic", [{"requests": 1 << 70}, {"errors": -1}, {"latency": {80: 1 << 70}}])
+def test_impossible_counts_are_refused(traffic):
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert({"watcher": "a", "traffic": {"api": traffic}}, Watch)
+
+
+@with_agent
 async def test_a_watcher_that_vanishes_or_leaves_holds_no_drain(agent):
     await agent.watch("vanishes")
     await agent.drain_one()
