@@ -32,6 +32,12 @@ def expanded(text: str) -> str:
     return re.sub(r"\$\$|\$\([^)]*\)", lambda found: "$" if found[0] == "$$" else "EXPANDED", text)
 
 
+def test_the_port_in_a_list_is_left_to_kubernetes(tmp_path: Path) -> None:
+    (tmp_path / "fleet.toml").write_text('[service.api]\ncommand = ["serve", "$LOGGOS_HOST:$PORT", "$(PORT)"]\n')
+    (container,) = objects_of(tmp_path / "fleet.toml")["Deployment/api"]["template"]["spec"]["containers"]
+    assert container["args"] == ["serve", "$(LOGGOS_HOST):$(PORT)", "$$(PORT)"]
+
+
 def test_each_workload_keeps_its_behaviour() -> None:
     objects = objects_of(EVERY_KEY)
     api = objects["Deployment/api"]

@@ -40,6 +40,14 @@ def test_a_task_gets_its_variables_and_secrets_and_nothing_else(runner):
     assert not runner.layout.secrets(task).exists()
 
 
+def test_a_command_without_a_shell_gets_its_address(runner):
+    words = ["echo", "$LOGGOS_HOST:${PORT}", "--port=$PORT", "$PORTS", "$$PORT", "$HOME", "-c", "$PORT"]
+    task = runner.start(words, port=0, environment={"LOGGOS_HOST": "host"})
+    runner.ended(task)
+    port = runner.wait(task, bool).port
+    assert runner.lines(task) == [f"host:{port} --port={port} $PORTS $$PORT $HOME -c $PORT"]
+
+
 def test_calls_are_idempotent(runner):
     task = runner.start("echo first")
     runner.start("echo second", task=task)

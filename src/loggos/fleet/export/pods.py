@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
+from loggos.fleet.runner.arguments import EXPANDED, expand
 from loggos.fleet.workloads import READY_TCP, Kind, Resources, WorkloadSpec
 
 PORT: Final = 8000  # where a workload has no fixed one; each pod has an address of its own
@@ -58,12 +59,14 @@ def pod_template(spec: WorkloadSpec, image: str, *, is_built: bool) -> Manifest:
 
 def _container(spec: WorkloadSpec, image: str, command_key: str, unpublish_s: int) -> Manifest:
     check = {"tcpSocket": {"port": "main"}} if spec.ready == READY_TCP else {"httpGet": {"path": spec.ready, "port": "main"}}
+    variables = _variables(spec)
+    references = {name: f"$({name})" for variable in variables if (name := variable["name"]) in EXPANDED}
     return {
         "name": "main",
         "image": image,
-        command_key: [literal(word) for word in spec.command],
+        command_key: expand([literal(word) for word in spec.command], references),
         "envFrom": [{"configMapRef": {"name": SETTINGS_NAME, "optional": True}}],
-        "env": _variables(spec),
+        "env": variables,
         "ports": [{"name": "main", "containerPort": spec.port or PORT}] if takes_requests(spec) else [],
         "resources": _resources(spec.resources),
         "readinessProbe": {**check, "periodSeconds": PROBE_PERIOD_S, "timeoutSeconds": PROBE_PERIOD_S} if spec.ready else None,

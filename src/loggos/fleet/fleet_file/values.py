@@ -136,7 +136,7 @@ def parse_word(value: object) -> str:
 
 
 def parse_command(value: object) -> tuple[str, ...]:
-    """Return a program and its arguments. A string is run by /bin/sh, and a list is run as it is."""
+    """Return a program and its arguments. A string is run by /bin/sh, and a list without a shell."""
     if isinstance(value, str) and value.strip():
         if "\N{NO-BREAK SPACE}" in value.strip(" ").partition(" ")[0]:
             raise InputError("the program's name is followed by a no-break space, as in text from a web page: type it again")
@@ -166,7 +166,7 @@ def parse_ready(value: object) -> str:
 
 
 def parse_route(value: object) -> str:
-    """Return a host name in lower case. "*.example.org" stands for its subdomains, and "*" for any host."""
+    """Return a host name in lower case. "*.example.org" stands for its direct subdomains, and "*" for any host."""
     host = parse_text(value).lower().removesuffix(".")
     if len(host) > 253 or not _HOST.fullmatch(host):
         raise InputError(f'{shown(value)} is not a host name: write it like "shop.example.org", without scheme, port or path')

@@ -21,6 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.cgroups import cgroup_mounts
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.kernel import IS_LINUX, PR_SET_PDEATHSIG, checked, close_descriptors, libc, prctl
@@ -117,7 +118,7 @@ class Container:
         os._exit(code if code >= 0 else 128 - code)
 
     def _process(self, image: Mapping[str, Any], variables: Mapping[str, str]) -> dict[str, Any]:
-        command = self._launch.command or image["command"]
+        command = expand(self._launch.command, variables) or image["command"]
         if not command:
             raise ValueError("the image has neither an Entrypoint nor a Cmd: set `command`")
         uid, gid = (image["uid"], image["gid"]) if self._is_root else (0, 0)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from loggos.fleet.runner import landlock
+from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.containers import SYSTEM_PATH, Container
 from loggos.fleet.runner.interface import Launch
@@ -89,7 +90,7 @@ class Sandbox:
         work = self._home / "work"
         os.chdir(work if is_preparing else self._launch.directory or work)
         landlock.hide(self._hidden, visible=[self._layout.root])
-        command = self._launch.prepare if is_preparing else self._launch.command
+        command = self._launch.prepare if is_preparing else expand(self._launch.command, self._variables)
         if not command:
             raise ValueError("the command is empty")
         defaults = {"PATH": SYSTEM_PATH, "HOME": str(work), "TMPDIR": str(self._home / "tmp"), "LANG": "C.UTF-8"}
