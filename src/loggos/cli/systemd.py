@@ -1,6 +1,7 @@
 """Writes, enables and starts the systemd unit that runs a node, for `--install`.
 
-The fleet's runner has a unit of its own, so that restarting the node restarts no task. The node's unit pulls it in.
+The fleet's runner has a unit of its own, so that restarting the node restarts no task. The node's unit pulls it in. It has half
+of the node's CPU weight (F10), since neither niceness nor the runner's cgroups count between units, and may use ports 80 and 443.
 """
 
 from __future__ import annotations
@@ -65,6 +66,8 @@ StartLimitIntervalSec=0
 ExecStart={python} -P -m loggos runner --directory {arguments} --ports {ports}
 {user}
 Delegate=yes
+CPUWeight=50
+AmbientCapabilities=CAP_NET_BIND_SERVICE
 OOMPolicy=continue
 Restart=always
 RestartSec=1
