@@ -47,6 +47,20 @@ def test_layers_add_replace_and_remove(tmp_path, members_of):
     assert settings == {"command": ["a", "b"], "environment": {"A": "b=c"}, "directory": "/a", "uid": 0, "gid": 0, "home": "/"}
 
 
+def test_a_layer_of_no_bytes_and_an_index_without_manifests_are_accepted(tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.fleet.image_archives.tar_of", lambda entries: tar_of(entries) if entries else b"")
+    root, _ = unpack(tmp_path, docker_members([[entry("a")], []]) | {"index.json": b'{"manifests": null}'})
+    assert names_in(root) == ["a"]
+
+
+def test_whiteouts_beside_links_and_below_removed_directories(tmp_path):
+    """(stereoscope#694, containerd#6991, umoci#254)"""
+    lower = [entry("target/keep"), symlink("link", "/target"), entry("doc/old"), entry("gone/file")]
+    upper = [directory("link"), entry("link/.wh..wh..opq"), entry("doc/.wh..wh..opq"), symlink("doc", "nowhere")]
+    root, _ = unpack(tmp_path, oci_members([lower, [*upper, entry(".wh.gone"), entry("gone/.wh.file")]]))
+    assert names_in(root) == ["doc", "link", "target", "target/keep"]
+
+
 def test_links_are_resolved_inside_the_root(tmp_path):
     outside = tmp_path / "outside"
     outside.mkdir()

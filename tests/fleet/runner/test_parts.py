@@ -1,5 +1,6 @@
 """The parts of the runner that need no runner: backoff, signals, ports, logs, messages, and cgroup v2 against fake files."""
 
+import errno
 import os
 import signal
 import subprocess
@@ -9,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from loggos.fleet.runner.cgroups import CgroupV2, claim_cgroup
+from loggos.fleet.runner.cgroups import CgroupV1, CgroupV2, claim_cgroup
 from loggos.fleet.runner.interface import Launch, TaskStatus
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import SEGMENT_BYTES, LogBudget, LogWriter, read_log
 from loggos.fleet.runner.ports import PortPool
-from loggos.fleet.runner.processes import read_process, send_signal
+from loggos.fleet.runner.processes import proportional_bytes, read_process, send_signal
 from loggos.fleet.runner.protocol import launch_from_json, launch_to_json, status_from_json, status_to_json
 from loggos.fleet.runner.settings import PORTS
 from loggos.fleet.runner.shim import BACKOFF_MS_MAX, backoff_ms
@@ -158,6 +159,22 @@ def test_v2_is_left_alone_if_it_is_shared_or_lacks_a_controller(unit, name, cont
     before = files_below(unit)
     assert claim_cgroup("tasks", proc=unit.parent) is None
     assert files_below(unit) == before
+
+
+def test_v1_accepts_a_quota_above_that_of_the_node_s_own_container(tmp_path, monkeypatch):
+    def write(path, value):
+        if path.name == "cpu.cfs_quota_us":
+            raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr("loggos.fleet.runner.cgroups._write", write)
+    CgroupV1({"cpu": tmp_path, "memory": tmp_path}).limit(replace(LAUNCH, cpu_limit_milli=4_000))
+
+
+def test_polling_does_not_count_mapped_files(monkeypatch):
+    process = read_process(os.getpid())
+    rollup = b"1000-2000 ---p 0 00:00 0 [rollup]\nRss: 990 kB\nPss: 900 kB\nPss_Anon: 60 kB\nPss_File: 800 kB\nPss_Shmem: 40 kB\n"
+    monkeypatch.setattr("loggos.fleet.runner.processes._read", lambda path: rollup)
+    assert proportional_bytes(process) == 100 << 10
 
 
 def test_v2_counters(tmp_path):

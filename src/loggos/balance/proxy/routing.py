@@ -111,9 +111,8 @@ class Service:
 class Router:
     """The routed services, by host name.
 
-    The route "*.example.org" stands for one more label, as in a certificate. A host without a route goes to the service with the
-    route "*" or, if only one service is routed, to that one. Of several services with the same route, the first by name that has
-    a published replica gets it.
+    A host without a route goes to the service with the route "*" or, if only one service is routed, to that one. Of several
+    services with the same route, the first by name that has a published replica gets it.
     """
 
     def __init__(self, settings: Settings, spawn: Spawn) -> None:

@@ -15,6 +15,7 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from io import BytesIO
 from typing import IO, Any, Final, cast
 
 from loggos.base.errors import LoggosError
@@ -25,6 +26,7 @@ MANIFESTS_MAX: Final = 256  # in one index
 LAYERS_MAX: Final = 256  # Docker allows 127
 
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
+_EMPTY_DIFF_ID: Final = f"sha256:{hashlib.sha256().hexdigest()}"
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 
@@ -97,8 +99,9 @@ class ImageArchive:
 
     def image_for(self, platform: str) -> Image:
         """Return the one image for a platform. Raises ImageError."""
-        if "index.json" in self._members:
-            images = list(self._oci_images(self._json("index.json"), depth=0))
+        index = self._json("index.json") if "index.json" in self._members else None
+        if index is not None and (index["manifests"] or "manifest.json" not in self._members):  # Docker may leave it empty
+            images = list(self._oci_images(index, depth=0))
         elif "manifest.json" in self._members:
             images = [self._docker_image(entry) for entry in self._json("manifest.json")[:MANIFESTS_MAX]]
         else:
@@ -121,7 +124,9 @@ class ImageArchive:
             raise ImageError("its layers are compressed with zstd: save it with gzip, or uncompressed")
         blob = self._open(layer.member)
         content = _VerifyingReader(gzip.GzipFile(fileobj=blob) if magic.startswith(_GZIP) else blob, layer.member, layer.diff_id)
-        with tarfile.open(fileobj=cast("IO[bytes]", content), mode="r|", bufsize=1 << 16) as entries:
+        is_empty = layer.diff_id == _EMPTY_DIFF_ID  # not even the two blocks that end a tar archive
+        stream = BytesIO(bytes(2 * tarfile.BLOCKSIZE)) if is_empty else cast("IO[bytes]", content)
+        with tarfile.open(fileobj=stream, mode="r|", bufsize=1 << 16) as entries:
             yield entries
         content.verify()
 

@@ -9,6 +9,7 @@ KEY depends only on the runner's directory, so a runner finds what its predecess
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import signal
@@ -185,7 +186,11 @@ class CgroupV1(Cgroup):
             _write(self.directories["memory"] / "memory.swappiness", 0)
         if launch.cpu_limit_milli:
             _write(self.directories["cpu"] / "cpu.cfs_period_us", QUOTA_PERIOD_US)
-            _write(self.directories["cpu"] / "cpu.cfs_quota_us", _quota_us(launch))
+            try:
+                _write(self.directories["cpu"] / "cpu.cfs_quota_us", _quota_us(launch))
+            except OSError as error:
+                if error.errno != errno.EINVAL:  # version 1 refuses a quota above an ancestor's, which then is the one that holds
+                    raise
 
     def usage(self) -> tuple[int, int]:
         path = self.directories["memory"]

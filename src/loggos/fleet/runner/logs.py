@@ -129,7 +129,8 @@ class LogBudget:
             for newer, offset in enumerate(reversed(_segments(directory, stream)[:-1]))
         ]
         for _, path in sorted(full, reverse=True)[: -(-excess // SEGMENT_BYTES)]:
-            path.unlink(missing_ok=True)
+            with suppress(OSError):  # a failing disk must not end the runner, and all tasks with it
+                path.unlink()
 
     def _remove(self, task: int) -> int:
         remove_tree(self._layout.output(task))

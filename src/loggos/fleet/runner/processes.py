@@ -97,11 +97,13 @@ def descendants(root: int, excluded: Collection[int] = ()) -> list[Process]:
 
 
 def proportional_bytes(process: Process) -> int:
-    """Return a process's memory with shared pages divided among their users. This is slower to read than `resident_bytes`."""
-    for line in _read(f"/proc/{process.pid}/smaps_rollup").splitlines():
-        if line.startswith(b"Pss:"):
-            return int(line.split()[1]) << 10
-    return process.resident_bytes
+    """Return a process's memory with shared pages divided among their users. This is slower to read than `resident_bytes`.
+
+    Mapped files do not count, since a cgroup would reclaim them instead of killing a process.
+    """
+    rows = map(bytes.split, _read(f"/proc/{process.pid}/smaps_rollup").splitlines())
+    kib = {row[0]: int(row[1]) for row in rows if row[0].startswith(b"Pss")}
+    return (kib[b"Pss:"] - kib.get(b"Pss_File:", 0)) << 10 if kib else process.resident_bytes
 
 
 def open_pidfd(pid: int) -> int | None:
