@@ -3,9 +3,11 @@
 import asyncio
 import http.client
 import itertools
+import socket
+import ssl
 import threading
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import NamedTuple
 
 import psutil
@@ -15,6 +17,7 @@ from msgspec.structs import replace
 import loggos
 from loggos.balance import Pool
 from loggos.fleet.fleet_file.workload import default_proxy
+from tests.balance.proxy.test_command import write_certificate
 from tests.fleet.running import DEADLINE_S, running_fleet, service, wait_for
 
 # It dies at once on SIGTERM, so any request that is still on it then fails.
@@ -175,6 +178,45 @@ def test_a_secured_proxy_serves_through_a_restart_of_its_node():
             wait_until_replaced(fleet, "web", old, 2)
         assert [result for result in results if result.status != 200] == []
         assert max(results, key=lambda result: result.began_s).body == "two 1"
+
+
+TLS_FILE = """
+[proxy]
+certificate = "proxy-cert"
+key = "%s"
+
+[service.site]
+command = ["python", "-S", "-m", "http.server", "--bind", "$LOGGOS_HOST", "$PORT"]
+ready = "tcp"
+route = "*"
+"""
+
+
+@pytest.mark.full
+def test_the_proxy_is_updated_to_https_and_a_bad_key_is_reverted(tmp_path):
+    def serves_https(url):
+        host, _, port = url.removeprefix("http://").rpartition(":")
+        with suppress(OSError), context.wrap_socket(socket.socket(), server_hostname="shop") as client:
+            client.settimeout(DEADLINE_S)
+            client.connect((host, int(port)))
+            client.sendall(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n")
+            return client.recv(100).startswith(b"HTTP/1.1 200 ")
+        return False
+
+    write_certificate(tmp_path)
+    context = ssl.create_default_context(cafile=tmp_path / "proxy-cert")
+    project = tmp_path / "project"
+    project.mkdir()
+    with running_fleet(2) as fleet:
+        for name in ("proxy-cert", "proxy-key"):
+            fleet.call("secret.set", name=name, value=(tmp_path / name).read_bytes())
+        fleet.apply(default_proxy())
+        fleet.ready("proxy", 2)
+        for key, is_valid in (("proxy-key", True), ("proxy-cert", False)):
+            (project / "fleet.toml").write_text(TLS_FILE % key)
+            done = fleet.cli("fleet", "apply", "fleet.toml", cwd=project, check=is_valid)
+            assert is_valid or done.returncode != 0
+            wait_for(lambda: all(map(serves_https, fleet.proxies)), "HTTPS on both nodes")
 
 
 def version_at(endpoint):

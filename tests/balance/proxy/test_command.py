@@ -23,17 +23,21 @@ from loggos.cli.proxy import fixed_services, tls_context
 from tests.balance.proxy.rig import OK, POST, eventually, with_proxy
 
 
-@pytest.fixture
-def secrets(tmp_path):
-    """A directory with a self-signed certificate for "shop", as a task's secrets."""
+def write_certificate(folder):
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "shop")])
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
     certificate = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("shop")]), False).sign(key, hashes.SHA256())
     pem = serialization.Encoding.PEM
-    (tmp_path / "proxy-cert").write_bytes(certificate.public_bytes(pem))
-    (tmp_path / "proxy-key").write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+    (folder / "proxy-cert").write_bytes(certificate.public_bytes(pem))
+    (folder / "proxy-key").write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+
+
+@pytest.fixture
+def secrets(tmp_path):
+    """A directory with a self-signed certificate for "shop", as a task's secrets."""
+    write_certificate(tmp_path)
     return tmp_path
 
 
