@@ -24,8 +24,8 @@ def copy(servers: str, source: str, target: str) -> None:
     producer = Producer({"bootstrap.servers": servers, "transactional.id": "copier", **QUIET})
     producer.init_transactions(TIMEOUT_S)
     reading = {"enable.auto.commit": False, "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
-    # A restarted copier then gets its partitions quickly.
-    reading |= {"session.timeout.ms": 6_000, "heartbeat.interval.ms": 1_000}
+    # As a static member (KIP-345), a restarted copier gets its partitions without waiting for its old session to expire.
+    reading |= {"group.instance.id": "copier", "session.timeout.ms": 6_000, "heartbeat.interval.ms": 1_000}
     consumer = Consumer({"bootstrap.servers": servers, "group.id": GROUP, **reading, **QUIET})
     consumer.subscribe([source])
     copied = 0
