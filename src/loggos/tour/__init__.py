@@ -6,6 +6,7 @@ the evidence.
     planning*, balancing_*    chapter 2: capacity planning and load balancing
     stream_*, copier          chapter 3: text through a topic, and an exactly-once copy
     job_*                     chapter 4: files and jobs
+    fleet_*, shop             chapter 5: a shop on the fleet
     processes                 the lock workers' processes; `loggos.bench.node_processes` runs the nodes
 
 The tour treats nodes as black boxes. It starts them from the command line, and uses only their public protocols and console

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from importlib.metadata import version
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -219,6 +220,35 @@ def job_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes)
     return in_directory(screen, run_chapter)
 
 
+def fleet_chapter(number: int, screen: TourScreen, facts: Facts, sizes: TourSizes) -> ChapterResult:
+    """Run the tour's demonstration of a shop on the fleet, and return its exit code, checks and HTML section.
+
+    It is skipped if a library of the shop or of the planner is missing.
+    """
+    screen.title(f"Chapter {number}: {CHAPTERS[number][0]}")
+    if missing := [name for name in ("aiohttp", "confluent_kafka", "numpy", "scipy") if find_spec(name) is None]:
+        screen.line(f"  skipped: it needs {missing[0]}; install it with: pip install 'loggos[all]'", "yellow")
+        return ChapterResult(EXIT_OK, "")
+    from loggos.tour import fleet_checks
+    from loggos.tour.fleet_chapter import FleetChapter
+
+    screen.line("  examples/shop under load, while it is updated, and loses a replica and a node", "dim")
+
+    def run_chapter(directory: Path) -> ChapterOutput:
+        history = FleetChapter(directory, screen).run()
+        screen.line()
+        screen.table(fleet_checks.PHASE_COLUMNS, fleet_checks.phase_rows(history))
+        if rows := fleet_checks.prediction_rows(history):
+            screen.line()
+            screen.table(fleet_checks.PREDICTION_COLUMNS, rows)
+        screen.line()
+        for check in (checks := fleet_checks.run_checks(history)):
+            screen.verdict(check.holds, check.title, check.evidence)
+        return checks, fleet_checks.fleet_body(history, checks)
+
+    return in_directory(screen, run_chapter)
+
+
 def software() -> dict[str, str]:
     """Return the software versions, the cluster's settings and the current time, as labelled text for the tour's report."""
     return {
@@ -265,4 +295,5 @@ CHAPTERS: Final[dict[int, tuple[str, Callable[[int, TourScreen, Facts, TourSizes
     2: ("planning and balancing", planning_chapter),
     3: ("text through a topic", stream_chapter),
     4: ("files and jobs", job_chapter),
+    5: ("a shop on the fleet", fleet_chapter),
 }

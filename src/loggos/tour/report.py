@@ -195,7 +195,7 @@ def render(bodies: Sequence[str], facts: Mapping[str, str], commands: Sequence[s
     """
     closing = [
         section("The machine", "", facts_list(facts)),
-        section("Run it again", "It takes well under two minutes.", "<pre>" + escape("\n".join(commands)) + "</pre>"),
+        section("Run it again", "It takes under three minutes.", "<pre>" + escape("\n".join(commands)) + "</pre>"),
     ]
     return page("Loggos: the tour", "".join([*bodies, *closing]))
 

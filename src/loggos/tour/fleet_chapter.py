@@ -1,0 +1,217 @@
+"""The chapter on the fleet. It deploys examples/shop, doubles its load, updates it, and kills a replica and a node.
+
+The folder `shop` beside this file is a link to examples/shop, of which a wheel has a copy. Deployments and the plan are made by
+the commands that a user would type.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from http import HTTPStatus
+from pathlib import Path
+from statistics import fmean
+from typing import Any, Final, TypeVar
+
+from loggos.base.limits import TOUR_WAIT_S
+from loggos.bench.clusters import NODES
+from loggos.client.fleet.api import FleetClient
+from loggos.host.processes import child_environment
+from loggos.testing.cluster import Cluster, Server
+from loggos.tour.fleet_checks import FleetHistory, Phase
+from loggos.tour.fleet_load import Customers, request
+from loggos.tour.processes import TourError
+from loggos.tour.screen import TourScreen
+
+SHOP: Final = Path(__file__).with_name("shop")
+ORDERS_PER_S: Final = 20.0  # even at twice this, the shop leaves most of two cores idle
+REPLICAS: Final = 2  # the API's minimum
+IDLE_S: Final = 2.0  # for samples without load
+LOAD_S: Final = 7.0  # at each of the two loads; the history's request rate is a mean over 5 s
+POLL_S: Final = 0.1
+REPLACE_AFTER: Final = "1s"  # the default is long enough for a node to restart, which the tour has no time to wait for
+T = TypeVar("T")
+Replica = dict[str, Any]  # as `loggos fleet show --json` lists it
+
+
+class FleetChapter:
+    """One run of the tour's chapter on the fleet. `directory` gets a copy of the shop, and the nodes' logs."""
+
+    def __init__(self, directory: Path, screen: TourScreen) -> None:
+        self.directory = directory
+        self.screen = screen
+        self.history = FleetHistory()
+        self._began_s = time.monotonic()
+
+    def run(self) -> FleetHistory:
+        """Run the shop on a cluster of its own, and return what was observed. Raises LoggosError if a step fails."""
+        with ExitStack() as stack:
+            self._cluster = stack.enter_context(Cluster(stack.enter_context(closing(Server())), NODES, fleet=True))
+            stack.callback(self._copy_logs)
+            self._api = stack.enter_context(FleetClient(self._cluster.hosts))
+            self._event("three nodes serve")
+            entry = self._deploy()
+            self._customers = Customers(self._cluster.nodes[entry - 1]["proxy"], ORDERS_PER_S, self._began_s)
+            stack.callback(self._customers.stop)
+            self._predict()
+            self._update()
+            self._kill_replica()
+            self._kill_node(entry)
+            self._customers.stop()
+            self._customers.settle()
+            self.history.orders = list(self._customers.orders)
+            self._read_topic(entry)
+        return self.history
+
+    # --- the steps ---
+    def _deploy(self) -> int:
+        """Deploy the shop, and return the node through whose proxy the customers order. It has the singleton, and stays up."""
+        shutil.copytree(SHOP, self.directory / "shop", ignore=shutil.ignore_patterns("__pycache__"))
+        self._edit("[defaults]\n", f'[defaults]\nreplace_after = "{REPLACE_AFTER}"\n')
+        self._loggos("fleet", "apply", "shop")
+        entry: int = self._wait(lambda: self._ready("promotions"), "the start of the singleton")[0]["node"]
+        proxy = self._cluster.nodes[entry - 1]["proxy"]
+        self._wait(lambda: request(proxy, "GET", "/health")[0] == HTTPStatus.OK, "the first response through the proxy")
+        self._event("`loggos fleet apply` has deployed an API, a worker, a singleton and a nightly job", "green")
+        time.sleep(IDLE_S)
+        return entry
+
+    def _predict(self) -> None:
+        with self._phase("load", "the usual load", "holder"):
+            self._event(f"customers place {ORDERS_PER_S:g} orders a second")
+            time.sleep(LOAD_S)
+            self.history.plan = json.loads(self._loggos("plan", "make", "--load", "2", "--json", codes=(0, 1)))
+        cost = self.history.cost
+        if cost is None:
+            self._event("`loggos plan make --cluster` has too few samples for a prediction", "yellow")
+            return
+        self._event(
+            f"`loggos plan make --cluster`: an order costs {cost['cpu_ms_per_request']:.1f} ms of CPU, "
+            f"so {cost['predicted_requests_per_s']:.0f} a second will take {cost['predicted_cores']:.3f} cores"
+        )
+        with self._phase("double", "twice the load", "holder"):
+            self._customers.per_s = cost["predicted_requests_per_s"]
+            start_s = int(time.time()) + 1
+            time.sleep(LOAD_S)
+            query: dict[str, Any] = {"scope": "service", "names": ["api"], "metrics": ["cpu"], "start_s": start_s}
+            series = self._api.call("history.query", retry_s=TOUR_WAIT_S, **query)["series"]
+        self._customers.per_s = ORDERS_PER_S
+        if series and (cores := fmean(point["mean"] for point in series[0]["points"])):
+            phase = self.history.phases["double"]
+            answered = sum(phase.begin_s <= order.ended_s < phase.end_s for order in list(self._customers.orders))
+            self.history.measured = (answered / (phase.end_s - phase.begin_s), cores)
+            self._event(f"at twice the load, the API takes {cores:.3f} cores")
+
+    def _update(self) -> None:
+        with self._phase("update", "rolling update", "holder"):
+            self._edit('VERSION = "1"', 'VERSION = "2"')
+            self._event("version 2 of the API is applied")
+            self._loggos("fleet", "apply", "shop")
+            self._wait(lambda: not self._show("api")["status"]["surplus"], "the end of version 1")
+        self._customers.settle()  # or the next fault could fail an order that was placed during the update
+        self._event("every replica runs version 2", "green")
+
+    def _kill_replica(self) -> None:
+        history = self.history
+        victim = self._replicas_without(lambda _: False)[0]
+        history.killed_pid = victim["pid"]
+        with self._phase("replica", "a replica is killed", "leader"):
+            os.kill(victim["pid"], signal.SIGKILL)
+            self._event(f"the API's replica on node {victim['node']} is killed (SIGKILL)", "red")
+            history.pids_after_kill = [one["pid"] for one in self._replicas_without(lambda one: one["pid"] == victim["pid"])]
+        self._event("it has been restarted, and is ready", "green")
+
+    def _kill_node(self, entry: int) -> None:
+        history = self.history
+        history.nodes_before_loss = sorted(one["node"] for one in self._replicas_without(lambda _: False))
+        others = [node for node in range(1, NODES + 1) if node != entry]
+        lost = history.lost_node = max(others, key=history.nodes_before_loss.count)
+        with self._phase("node", "a node is killed", "leader"):
+            self._cluster.faults.kill_host(lost)
+            self._event(f"node {lost} is killed with all its tasks, as if its machine had failed", "red")
+            history.nodes_after_loss = sorted(one["node"] for one in self._replicas_without(lambda one: one["node"] == lost))
+            placed = len(self._customers.orders)
+            self._wait(lambda: any(order.id for order in self._customers.orders[placed:]), "an order without that node")
+        self._event("the API is back to full strength on the other nodes", "green")
+
+    def _read_topic(self, entry: int) -> None:
+        from loggos.client import connect
+
+        history = self.history
+        missing = {order.id for order in history.orders if order.id}
+        with connect(self._cluster.nodes[entry - 1]["zookeeper"], profile=False) as client:
+            for record in client.topic("shop-orders").read(timeout=TOUR_WAIT_S):
+                history.stored.add(record.value["id"])
+                missing.discard(record.value["id"])
+                if not missing:
+                    break
+
+    # --- their tools ---
+    def _now_s(self) -> float:
+        return time.monotonic() - self._began_s
+
+    def _event(self, what: str, style: str = "") -> None:
+        self.history.events.append((self._now_s(), what))
+        self.screen.event(what, style)
+
+    @contextmanager
+    def _phase(self, key: str, name: str, kind: str) -> Iterator[None]:
+        begin_s = self._now_s()
+        yield
+        self.history.phases[key] = Phase(name, kind, begin_s, self._now_s())
+
+    def _wait(self, condition: Callable[[], T | None], what: str) -> T:
+        deadline = time.monotonic() + TOUR_WAIT_S
+        while not (found := condition()):
+            if time.monotonic() > deadline:
+                raise TourError(f"{what} did not occur within {TOUR_WAIT_S:.0f} s: see the logs in {self.directory}")
+            time.sleep(POLL_S)
+        return found
+
+    def _edit(self, old: str, new: str) -> None:
+        path = self.directory / "shop" / "fleet.toml"
+        text = path.read_text("utf-8")
+        assert old in text, f"the shop's fleet file has no {old!r}"
+        path.write_text(text.replace(old, new), "utf-8")
+
+    def _loggos(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
+        """Run a command against the cluster, and return its output. Raises TourError unless it exits with one of `codes`."""
+        command = [sys.executable, "-m", "loggos", *words, "--cluster", self._cluster.hosts]
+        environment = {name: value for name, value in child_environment().items() if not name.startswith("LOGGOS_")}
+        try:
+            done = subprocess.run(
+                command, cwd=self.directory, env=environment, capture_output=True, text=True, timeout=2 * TOUR_WAIT_S, check=False
+            )
+        except subprocess.TimeoutExpired:
+            raise TourError(f"`loggos {' '.join(words)}` did not end within {2 * TOUR_WAIT_S:.0f} s") from None
+        if done.returncode not in codes or not done.stdout:
+            raise TourError(f"`loggos {' '.join(words)}` ended with {done.returncode}: {done.stdout[-500:]}{done.stderr[-500:]}")
+        return done.stdout
+
+    def _show(self, name: str) -> Any:
+        return self._api.call("fleet.show", retry_s=TOUR_WAIT_S, name=name)
+
+    def _ready(self, name: str) -> list[Replica]:
+        return [task for task in self._show(name)["tasks"] if task["state"] == "ready"]
+
+    def _replicas_without(self, is_gone: Callable[[Replica], bool]) -> list[Replica]:
+        """Wait until the API has enough ready replicas, none of which `is_gone`, and return them."""
+
+        def replicas() -> list[Replica]:
+            ready = self._ready("api")
+            return ready if len(ready) >= REPLICAS and not any(map(is_gone, ready)) else []
+
+        return self._wait(replicas, f"{REPLICAS} ready replicas of the API")
+
+    def _copy_logs(self) -> None:
+        """Save the nodes' logs, because the cluster deletes its data when it stops."""
+        data = Path(self._cluster.nodes[0]["data"]).parent
+        for path in (*data.glob("*.log"), *data.glob("*/*.log"), *data.glob("*/*/process.log")):
+            shutil.copyfile(path, self.directory / "-".join(path.relative_to(data).parts))

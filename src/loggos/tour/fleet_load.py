@@ -1,0 +1,70 @@
+"""The customers of the tour's shop, who order at a steady rate however long earlier orders take."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import threading
+import time
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import closing
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import urlsplit
+
+from loggos.base.limits import TOUR_WAIT_S
+from loggos.tour.fleet_checks import Order
+
+HOST: Final = "shop.localhost"  # the route in the shop's fleet file
+CONNECTIONS_MAX: Final = 64  # further orders wait in the client, and that time counts towards their latency
+
+
+def request(proxy: str, method: str, path: str) -> tuple[int, bytes]:
+    """Send one request to the shop through the proxy at the URL `proxy`. The status is 0 if there was no response."""
+    try:
+        with closing(http.client.HTTPConnection(urlsplit(proxy).netloc, timeout=TOUR_WAIT_S)) as connection:
+            connection.request(method, path, headers={"Host": HOST})
+            response = connection.getresponse()
+            return response.status, response.read()
+    except (OSError, http.client.HTTPException) as error:
+        return 0, str(error).encode()
+
+
+class Customers:
+    """Places `per_s` orders a second, which may be changed at any time. `orders` has those that were answered or have failed."""
+
+    def __init__(self, proxy: str, per_s: float, began_s: float) -> None:
+        self.per_s = per_s
+        self.orders: list[Order] = []
+        self._proxy = proxy
+        self._began_s = began_s
+        self._placed: list[Future[None]] = []
+        self._is_over = threading.Event()
+        self._pool = ThreadPoolExecutor(CONNECTIONS_MAX, "customer")
+        self._thread = threading.Thread(target=self._run, name="customers", daemon=True)
+        self._thread.start()
+
+    def settle(self) -> None:
+        """Wait until the orders that have been placed so far are in `orders`."""
+        wait(list(self._placed), TOUR_WAIT_S)
+
+    def stop(self) -> None:
+        """Place no further order. Those that are under way end at the latest when the proxy does."""
+        self._is_over.set()
+        self._thread.join()
+        self._pool.shutdown(wait=False, cancel_futures=True)
+
+    def _run(self) -> None:
+        due_s = time.monotonic()
+        while not self._is_over.wait(max(due_s - time.monotonic(), 0)):
+            self._placed.append(self._pool.submit(self._order, due_s))
+            due_s += 1 / self.per_s
+
+    def _order(self, due_s: float) -> None:
+        status, body = request(self._proxy, "POST", "/orders?product=tea")
+        order = Order(due_s - self._began_s, time.monotonic() - self._began_s)
+        if status == HTTPStatus.CREATED:
+            stored = json.loads(body)
+            self.orders.append(order._replace(id=stored["id"], version=stored["version"]))
+        else:
+            self.orders.append(order._replace(error=f"{status} {body[:200].decode(errors='replace').strip()}"))

@@ -1,0 +1,56 @@
+"""The checks of the chapter on the fleet fail when they should."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from loggos.tour.fleet_chapter import SHOP
+from loggos.tour.fleet_checks import FleetHistory, Order, Phase, fleet_body, prediction_rows, run_checks
+
+ORDERS = [Order(1, 1.1, "a", "1"), Order(3, 3.1, "b", "2"), Order(5, 5.1, error="502 <gone>")]
+COST = {"service": "api", "requests_per_s": 20, "cores": 0.1, "predicted_requests_per_s": 40, "predicted_cores": 0.22}
+GOOD = FleetHistory(
+    ORDERS,
+    {"update": Phase("rolling update", "holder", 0, 4), "node": Phase("a node is killed", "leader", 4, 6)},
+    plan={"today": [{"node": 2, "fits": True}], "costs": [COST]},
+    measured=(40, 0.2),
+    killed_pid=7,
+    pids_after_kill=[8, 9],
+    lost_node=2,
+    nodes_before_loss=[1, 2],
+    nodes_after_loss=[1, 3],
+    stored={"a", "b"},
+)
+
+
+@pytest.mark.parametrize(
+    ("change", "failed"),
+    [
+        ({}, []),
+        ({"measured": (40, 9.0)}, []),
+        ({"plan": {**GOOD.plan, "costs": []}}, []),
+        ({"orders": [*ORDERS, Order(2, 2.1, error="503")]}, [0]),
+        ({"orders": [*ORDERS, Order(5, 5.1, "a", "1")]}, [0]),
+        ({"pids_after_kill": [7, 8]}, [1]),
+        ({"nodes_after_loss": [1]}, [2]),
+        ({"plan": {**GOOD.plan, "today": [{"node": 2, "fits": False}]}}, [2]),
+        ({"stored": {"a"}}, [3]),
+    ],
+)
+def test_each_check_notices_its_failure(change: dict[str, Any], failed: list[int]) -> None:
+    history = replace(GOOD, **change)
+    checks = run_checks(history)
+    assert [number for number, check in enumerate(checks) if not check.holds] == failed
+    assert fleet_body(history, checks).count('class="fails"') == len(failed)
+
+
+def test_the_error_of_the_prediction_is_shown() -> None:
+    assert prediction_rows(GOOD)[1][-1] == "+10.0 %"
+
+
+def test_the_tour_deploys_the_example_itself() -> None:
+    assert (SHOP / "fleet.toml").read_text() == (Path(__file__).parents[2] / "examples/shop/fleet.toml").read_text()
