@@ -60,7 +60,7 @@ class LockOptions(msgspec.Struct, frozen=True, kw_only=True):
     `session_s` is the workers' session timeout.
     """
 
-    total: int = 2_000
+    total: int = 1_000
     workers: int = 8
     holding_max: int = 5
     session_s: float = 4.0
