@@ -205,6 +205,17 @@ def _proxy(
     _measure(context, lambda: proxy.run(math.ceil(seconds), repeats, _progress), as_json, record)
 
 
+@bench_app.command("fleet", cls=_Benchmark)
+def _fleet(context: typer.Context, repeats: Repeats = 15, as_json: JsonOption = False, record: Record = None) -> None:
+    """Measure the time of `loggos run -- true`, and the memory of an idle agent and runner.
+
+    Example: loggos bench fleet
+    """
+    from loggos.bench import fleet
+
+    _measure(context, lambda: fleet.run(repeats, _progress), as_json, record)
+
+
 @bench_app.command("jobs", cls=_Benchmark)
 def _jobs(
     context: typer.Context,

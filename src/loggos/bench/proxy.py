@@ -124,7 +124,7 @@ def run(seconds: int, repeats: int, progress: Callable[[str], None]) -> Report:
     """Measure both proxies in `repeats` rounds of `seconds` each. Raises ConfigError if HAProxy or wrk is missing."""
     if missing := [program for program in ("haproxy", "wrk") if shutil.which(program) is None]:
         raise ConfigError(f"cannot find {' or '.join(missing)} on the PATH: install the packages haproxy and wrk")
-    report = Report("Proxy", notes=host_probe.warnings())
+    report = Report("proxy: CPU per request, compared with HAProxy", notes=host_probe.warnings())
     with tempfile.TemporaryDirectory(prefix="loggos-bench-") as home, ExitStack() as stack:
         report.facts |= host_probe.machine_facts(Path(home))
         subjects = _start(stack, Path(home))

@@ -1,7 +1,24 @@
-"""Resource management: decides which task runs on which node.
+"""The fleet: runs services and tasks on the cluster's nodes. docs/internals/safety-rules.md has its rules, F1 to F11.
 
-    scheduler/   the scheduler, which turns events into a plan with reasons, without I/O
-    whatif/      replays a recorded trace under different policies and compares them
+What users ask for:
 
-This package depends neither on the replicated log nor on any service, so it needs no cluster.
+    fleet_file/        reads a fleet file into the records of workloads.py
+    code/, images/     pack a folder and build its environment; unpack an OCI image
+    export/            writes the same workloads as Kubernetes manifests
+
+What the cluster decides, without I/O:
+
+    state_machine.py   the tables on the log, changed by commands.py through handlers/
+    controller/        on the leader: which tasks should exist, through rollouts, retries and lost nodes
+    placement/         on one agent: where pending tasks go, by the library in scheduler/
+    autoscaling.py     how many replicas a service needs
+
+What each node does:
+
+    agent/, api/       make the node's tasks match the tables, and serve clients
+    runner/            starts and limits processes, and outlives the node
+    secrets/           secrets, and each task's credentials
+    history/           samples what the node and its tasks use
+
+scheduler/ needs no cluster, and whatif/ replays a recorded trace with it.
 """
