@@ -24,7 +24,7 @@ LARGEST_NAMED: Final = 5  # files, in the error about a folder's size
 ALWAYS_IGNORED: Final = (
     ".git", ".venv", "__pycache__", ".DS_Store", ".mypy_cache", ".pytest_cache", ".ruff_cache",
     ".env", ".env.*", "*.profile", "loggos-data/", "authorities.json", "job.key",  # these hold secrets
-    # So do these, which are at risk because a job's script may lie in the user's home folder.
+    # So do these, which are at risk because a job's script may be in the user's home folder.
     ".ssh", ".gnupg", ".aws", ".azure", ".kube", ".netrc", ".pypirc", ".pgpass", ".git-credentials", ".*_history",
     "**/.config/gcloud", "**/.docker/config.json",
 )  # fmt: skip
