@@ -35,6 +35,8 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
         "src/loggos/client/locking/watchdog.py",
         "LockWatchdog._run_callbacks",
     ): "the user's callbacks: other locks are still looked after",
+    ("src/loggos/client/fleet/service.py", "Watcher.poll"): "supervision: what fails is reported to the follower, and repeated",
+    ("src/loggos/cli/proxy_process.py", "RouterFollower._in_loop.call"): "the error is raised again in the watcher's thread",
     ("src/loggos/files/webhdfs/router.py", "WebHdfsServer._handle"): "supervision: what fails is answered with 500, and reported",
     ("src/loggos/jobs/attempt.py", "Attempt.run"): "the user's job: what it raises fails the attempt, with record and traceback",
     ("src/loggos/jobs/steps/functions.py", "_FunctionTask._call_guarded"): "the same, for a record that may be skipped",

@@ -79,10 +79,17 @@ class RouterFollower:
             self.first_listing.set_exception(error)
 
     def _in_loop(self, function: Callable[[], T]) -> T:
-        """Return the result of `function` in the event loop. Once that has ended, wait for the process to exit."""
+        """Return or raise as `function` does in the event loop. Once that has ended, wait for the process to exit."""
         result: Future[T] = Future()
+
+        def call() -> None:
+            try:
+                result.set_result(function())
+            except Exception as error:
+                result.set_exception(error)
+
         with suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(lambda: result.set_result(function()))
+            self._loop.call_soon_threadsafe(call)
         return result.result()
 
 

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from loggos.cli.proxy_process import RouterFollower
 from loggos.client.errors import ConnectError
-from loggos.client.fleet.service import Watcher
+from loggos.client.fleet.service import Watcher, _PoolFollower
 from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints, Watch
 from loggos.fleet.api.calls import Call
 from loggos.fleet.commands import Release, Report, Scale
@@ -254,3 +255,28 @@ def test_a_watcher_keeps_its_listing_without_an_agent_and_never_goes_back():
     assert script.taken == [services, services, ()]
     assert script.errors == [down]
     assert script.calls == [("first", 0, []), *[("first", 9, [1])] * 4, *[("second", 9, [1])] * 2]
+
+
+def test_a_watcher_reports_an_unexpected_error_and_takes_the_listing_up_later():
+    def replace(addresses):
+        taken.append(addresses)
+        if len(taken) == 1:
+            raise KeyError("unexpected")
+
+    taken = []
+    listing = Listing(9, (ServiceListing("api", (Replica("a:1", 1),)),))
+    script = Scripted("not a listing", listing, listing, listing)
+    watcher = Watcher(script, _PoolFollower("api", replace, script.busy, script.failed))
+    assert [watcher.poll() for _ in range(4)] == [True, False, True, True]
+    assert [(agent, index) for agent, index, _ in script.calls] == [("first", 0), ("second", 0), ("first", 0), ("first", 9)]
+    assert taken == [["a:1"]] * 2
+    assert ["KeyError: 'unexpected'" in str(error) for error in script.errors] == [True]
+
+
+def test_an_error_in_the_proxy_s_loop_reaches_its_watcher():
+    async def run():
+        follower = RouterFollower(SimpleNamespace(busy=lambda: 1 / 0))
+        with pytest.raises(ZeroDivisionError):
+            await asyncio.to_thread(follower.busy)
+
+    asyncio.run(run())

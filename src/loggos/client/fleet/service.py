@@ -79,31 +79,44 @@ class Watcher:
 
     def poll(self) -> bool:
         """Report to an agent, and take up its reply. Return whether the next poll may follow at once."""
+        try:
+            is_usable = self._exchange()
+        except LoggosError as error:
+            return self._count_failure(error)
+        except Exception as error:  # without this thread, the follower would keep its listing for ever
+            self._leave_agent()
+            return self._count_failure(LoggosError(f"cannot follow the fleet's services: {type(error).__name__}: {error}"))
+        self._failures = 0
+        if not is_usable:
+            self._leave_agent()
+        return is_usable
+
+    def _count_failure(self, error: LoggosError) -> bool:
+        self._failures += 1
+        if self._failures == 2:  # a single failure is an agent that restarts
+            self._follower.failed(error)
+        return self._failures == 1
+
+    def _leave_agent(self) -> None:
+        self._client.close()
+        self._client.agents = [*self._client.agents[1:], *self._client.agents[:1]]
+
+    def _exchange(self) -> bool:
+        """Make one call, and return whether the agent is up to date."""
         busy = self._follower.busy()
         replicas = [replica for service in self._listing.services for replica in service.replicas]
         holding = [replica.task for replica in replicas if not replica.is_published and replica.address in busy]
         traffic = self._follower.traffic()
         wait_ms = HOLDING_WAIT_MS if holding else TRAFFIC_WAIT_MS if traffic != self._traffic else WAIT_MS_MAX
         self._traffic = traffic
-        try:
-            listing = self._call(index=self._listing.index, holding=holding, traffic=traffic, wait_ms=wait_ms)
-        except LoggosError as error:
-            self._failures += 1
-            if self._failures == 2:  # a single failure is an agent that restarts
-                self._follower.failed(error)
-            return self._failures == 1
-        self._failures = 0
+        listing = self._call(index=self._listing.index, holding=holding, traffic=traffic, wait_ms=wait_ms)
         # Indexes start again in a cluster that was created or restored at the same address.
         is_current = listing.index >= self._listing.index or listing.cluster != self._listing.cluster
         if is_current:
             if not self._stop.is_set():  # by then the follower starts no request, or has another watcher
                 self._follower.take_up(listing.services)
             self._listing = listing
-        if is_current and listing.is_live:
-            return True
-        self._client.close()
-        self._client.agents = [*self._client.agents[1:], *self._client.agents[:1]]
-        return False
+        return is_current and listing.is_live
 
     def _call(self, wait_ms: int = 0, **arguments: Any) -> Listing:
         self._sequence += 1
@@ -171,8 +184,8 @@ class _PoolFollower:
     def take_up(self, services: Sequence[ServiceListing]) -> None:
         if services == self._last:
             return
-        self._last = services
         self._replace([address for service in services for address in usable_addresses(service.replicas)])
+        self._last = services
         if not services:
             self._failed(LookupError(f"the fleet has no service {self._name!r}: `loggos fleet ls` lists its services"))
 
