@@ -235,6 +235,28 @@ async def test_at_the_limit_an_idle_connection_makes_space_and_a_busy_one_does_n
     await first.expect(OK)
 
 
+@with_proxy(connections_max=3)
+async def test_at_the_limit_a_trickling_upload_makes_space_and_a_steady_one_or_a_tunnel_does_not(rig):
+    tunnel, tunnel_end = await rig.forwarded(HANDSHAKE)
+    tunnel_end.send(SWITCH)
+    await tunnel.expect(SWITCH)
+    upload = b"POST / HTTP/1.1\r\nHost: shop\r\nContent-Length: 1000000\r\n\r\n"
+    steady = await rig.client(upload + bytes(300_000))
+    steady_end = await rig.accept()
+    await steady_end.expect(bytes(300_000))
+    trickling = await rig.client(upload + b"a")
+    await rig.accept()
+    assert await (await rig.client()).rest() == b""  # all three have only just begun
+    for connection in rig.proxy.connections:
+        connection.exchange._began_s -= 100
+    await rig.client(GET)
+    await rig.accept()
+    assert await trickling.rest() == b""
+    for client, replica in (tunnel, tunnel_end), (steady, steady_end):
+        client.send(b"more")
+        await replica.expect(b"more")
+
+
 @pytest.mark.parametrize("stall", ["head", "download"])
 @with_proxy(memory_bytes_max=1 << 20)
 async def test_slow_clients_together_hold_bounded_memory_and_spare_the_others(rig, stall, caplog):

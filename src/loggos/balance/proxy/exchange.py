@@ -31,7 +31,7 @@ from loggos.balance.proxy.heads import (
     find_head_end,
 )
 from loggos.balance.proxy.memory import CONNECTION_BYTES
-from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVERIES_MAX
+from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVERIES_MAX, UPLOAD_BYTES_PER_S_MIN, UPLOAD_GRACE_S
 
 if TYPE_CHECKING:
     from loggos.balance.proxy.downstream import ClientConnection
@@ -47,7 +47,7 @@ class Exchange:
 
     __slots__ = (
         "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_hurried", "_is_chunking", "_kept", "_replica",
-        "_service", "_tried", "_tunnel_s", "body", "client", "request", "response", "upstream",
+        "_service", "_tried", "_tunnel_s", "_uploaded_bytes", "body", "client", "request", "response", "upstream",
     )  # fmt: skip
 
     def __init__(self, client: ClientConnection, request: Request, head: bytes, service: Service, now_s: float) -> None:
@@ -63,6 +63,7 @@ class Exchange:
         self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
         self._hurried = ""  # the address of a replica that did not accept within the short timeout
         self._deliveries = 0
+        self._uploaded_bytes = 0
         self._head_start = b""  # of a response
         self._is_chunking = False
         self._tunnel_s = 0.0  # when it became a tunnel
@@ -88,11 +89,17 @@ class Exchange:
             return not self.upstream.is_blocked
         return self._kept is not None and len(self._kept) < BUFFER_BYTES_MAX
 
+    def is_trickling(self, now_s: float) -> bool:
+        """Return whether the exchange waits for a request's body that arrives too slowly to be worth a scarce connection."""
+        expected_bytes = (now_s - self._began_s - UPLOAD_GRACE_S) * UPLOAD_BYTES_PER_S_MIN
+        return self.takes_body and not self.is_tunnel and self._uploaded_bytes < expected_bytes
+
     def body_received(self, data: bytes) -> bytes:
         """Forward the part of `data` that belongs to the request's body, and return the rest. Raises BadMessageError."""
         body = self.body
         assert body is not None
         content, rest = body.take(data)
+        self._uploaded_bytes += len(content)
         if body.is_done:
             self.body = None
         if self.request.fields.is_chunked:

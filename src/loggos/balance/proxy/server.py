@@ -74,7 +74,7 @@ class Proxy:
         return int(listener.sockets[0].getsockname()[1])
 
     def admit(self, connection: ClientConnection) -> bool:
-        """Add a connection, and return whether there was space. At the limit it displaces an old one that has no request."""
+        """Add a connection, and return whether there was space. At the limit it displaces one that is idle or trickles."""
         if len(self.connections) >= self.settings.connections_max and not self._evict():
             return False
         self.connections[connection] = None
@@ -85,10 +85,14 @@ class Proxy:
         return True
 
     def _evict(self) -> bool:
+        now_s = monotonic()
         for connection in list(islice(self.connections, EVICTION_SCAN_MAX)):
             del self.connections[connection]
             if connection.exchange is None and not connection.transport.get_write_buffer_size():
                 connection.abort()
+                return True
+            if connection.exchange is not None and connection.exchange.is_trickling(now_s):
+                connection.reset()
                 return True
             self.connections[connection] = None  # at the end, so that the next scan examines others
         return False
