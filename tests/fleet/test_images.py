@@ -4,6 +4,8 @@ import fcntl
 import json
 import os
 import stat
+import subprocess
+import sys
 import tarfile
 from io import BytesIO
 
@@ -132,11 +134,30 @@ def test_the_user_is_looked_up_in_the_image(tmp_path, user, ids):
     assert (settings["uid"], settings["gid"]) == ids
 
 
-@pytest.mark.parametrize(("limits", "reason"), [({"bytes_max": 15}, "MiB that an image may take"), ({"entries_max": 1}, "files")])
+@pytest.mark.parametrize(("limits", "reason"), [({"bytes_max": 5000}, "an image may take"), ({"entries_max": 1}, "files")])
 def test_sizes_are_limited(tmp_path, limits, reason):
     layer = BytesIO(tar_of([entry("a", bytes(10)), entry("b", bytes(10))]))
     with tarfile.open(fileobj=layer) as entries, pytest.raises(ImageError, match=reason):
         RootFileSystem(tmp_path / "root", **limits).apply(entries)
+
+
+@pytest.mark.parametrize(
+    ("limits", "layer"),
+    [({"bytes_max": 20_000}, [directory(str(number)) for number in range(10)]), ({"entries_max": 5}, [entry("a/" * 10 + "b")])],
+    ids=["empty", "implied"],
+)
+def test_directories_count_towards_the_limits(tmp_path, limits, layer):
+    with tarfile.open(fileobj=BytesIO(tar_of(layer))) as entries, pytest.raises(ImageError, match="more than"):
+        RootFileSystem(tmp_path / "root", **limits).apply(entries)
+
+
+@pytest.mark.process
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_a_huge_header_cannot_take_the_host_s_memory(tmp_path):
+    header, _ = entry("name", type=tarfile.GNUTYPE_LONGNAME, size=2 << 30)
+    (tmp_path / "image.tar").write_bytes(header.tobuf())
+    command = [sys.executable, "-m", "loggos.fleet.images", tmp_path / "image.tar", tmp_path / "bundle"]
+    assert "MiB of memory" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
 
 
 def test_the_cache_keeps_what_is_used_or_recent(tmp_path):

@@ -20,6 +20,7 @@ from loggos.fleet.runner.layout import remove_tree
 BYTES_MAX: Final = 32 << 30  # of all layers' files; twice a large CUDA image
 ENTRIES_MAX: Final = 2_000_000  # of all layers
 FREE_BYTES_MIN: Final = 256 << 20  # are left on the disk for the node (F10)
+BLOCK_BYTES: Final = 4 << 10  # what even an empty directory or a tiny file takes on the disk
 LINKS_MAX: Final = 40  # in one path, as in Linux
 
 _WHITEOUT: Final = ".wh."
@@ -72,7 +73,7 @@ class RootFileSystem:
         """Add, replace and remove what one layer says."""
         self._in_layer = {self._root}
         for entry in layer:
-            self._count(entry)
+            self._count(entry.size)
             if not _parts(entry.name):
                 continue
             path = self._locate(entry.name)
@@ -86,9 +87,9 @@ class RootFileSystem:
             else:
                 self._add(layer, entry, path)
 
-    def _count(self, entry: tarfile.TarInfo) -> None:
+    def _count(self, size_bytes: int) -> None:
         self._entries += 1
-        self._bytes += max(entry.size, 0)
+        self._bytes += max(-(-size_bytes // BLOCK_BYTES), 1) * BLOCK_BYTES
         if self._entries > self._entries_max:
             raise ImageError(f"it has more than {self._entries_max:,} files")
         if self._bytes > self._bytes_max:
@@ -137,6 +138,7 @@ class RootFileSystem:
         for parent in reversed(missing):
             self._in_layer.add(parent)
             if not _is_directory(parent):
+                self._count(0)
                 parent.mkdir()
                 parent.chmod(0o755)
 
