@@ -9,6 +9,7 @@ from typing import Annotated, Final
 from typer import BadParameter, Option
 
 from loggos.fleet.runner.settings import PORTS, RunnerSettings
+from loggos.host.descriptors import raise_descriptor_limit
 
 _DEFAULT_PORTS: Final = f"{PORTS[0]}-{PORTS[1]}"
 
@@ -33,4 +34,5 @@ def runner(
     """
     hidden = tuple(os.path.abspath(path) for path in hide or ())
     command = RunnerSettings(os.path.abspath(directory), hidden, _port_range(ports)).command()
+    raise_descriptor_limit()  # each task takes two, and a service manager grants 1,024 by default
     os.execv(command[0], command)  # every task's shim is a fork of the runner, so the runner must be small

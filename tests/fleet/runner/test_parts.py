@@ -12,6 +12,7 @@ import pytest
 
 from loggos.fleet.runner.cgroups import CgroupV1, CgroupV2, claim_cgroup
 from loggos.fleet.runner.interface import Launch, TaskStatus
+from loggos.fleet.runner.landlock import is_exposed
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import SEGMENT_BYTES, LogBudget, LogWriter, read_log
 from loggos.fleet.runner.ports import PortPool
@@ -92,6 +93,14 @@ def test_the_output_of_ended_tasks_goes_first(tmp_path):
     budget.trim([3])
     assert [path.name for path in layout.logs.iterdir()] == ["3"]
     assert read_log(layout.output(3), "stdout", 0, 1).offset == SEGMENT_BYTES
+
+
+def test_a_path_is_hidden_only_if_its_permissions_do_not_protect_it(tmp_path):
+    """Hiding /etc/loggos would keep a task from reading an /etc/resolv.conf that is replaced after its start."""
+    (tmp_path / "closed").mkdir(mode=0)
+    exposed = [is_exposed(tmp_path / name) for name in (".", "created later", "closed", "closed/key")]
+    (tmp_path / "closed").rmdir()
+    assert exposed == [True, True, os.geteuid() == 0, os.geteuid() == 0]
 
 
 def test_messages_tolerate_another_release():

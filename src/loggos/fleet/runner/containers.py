@@ -43,6 +43,9 @@ _MS_ALL_PRIVATE: Final = 0x4000 | 0x4_0000
 _CAPABILITIES: Final = [
     f"CAP_{name}" for name in ("CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID")
 ]
+_USER_NAMESPACE_HINT: Final = (
+    "without root it needs a user namespace, which Ubuntu restricts by the sysctl kernel.apparmor_restrict_unprivileged_userns"
+)
 _HOST_FILES: Final = ("/etc/hosts", "/etc/resolv.conf")
 _MASKED: Final = ["/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/scsi", "/proc/timer_list", "/sys/firmware"]
 _READ_ONLY: Final = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
@@ -140,10 +143,16 @@ class Container:
         uid = os.geteuid()
         gid = os.getegid()
         flags = _CLONE_NEWPID | (0 if self._is_root else _CLONE_NEWUSER)
-        checked(libc.unshare(flags), "create the namespaces of a container")
-        if not self._is_root:
+        action = "create the namespaces of a container"
+        if self._is_root:
+            checked(libc.unshare(flags), action)
+            return
+        try:
+            checked(libc.unshare(flags), action)
             for name, content in (("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1")):
                 Path("/proc/self", name).write_bytes(content.encode())
+        except OSError as error:
+            raise OSError(error.errno, f"cannot {action}: {os.strerror(error.errno or 0)}: {_USER_NAMESPACE_HINT}") from None
 
     def _writable_root(self) -> Path | None:
         """Return an overlay on the image, or None if the file system does not support one."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import stat
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -50,8 +51,18 @@ def _allow(ruleset: int, path: Path, access: int) -> None:
         os.close(target)
 
 
+def is_exposed(path: Path) -> bool:
+    """Return whether this user can read a file or enter a directory, or may be able to once it exists."""
+    try:
+        is_directory = stat.S_ISDIR(path.stat().st_mode)
+    except OSError as error:
+        return not isinstance(error, PermissionError)
+    return os.access(path, os.X_OK if is_directory else os.R_OK)
+
+
 def hide(hidden: Sequence[Path], visible: Sequence[Path]) -> None:
     """Keep this process and its descendants from reading files in `hidden`, except in `visible`. All paths are resolved ones."""
+    hidden = [path for path in hidden if is_exposed(path)]  # hiding /etc/loggos costs later versions of /etc/resolv.conf
     if not hidden or not is_available():
         return
     ruleset = checked(_call(_CREATE_RULESET, struct.pack("=Q", _READ_FILE | _REFER), 8, 0), "create a Landlock ruleset")

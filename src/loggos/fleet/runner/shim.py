@@ -197,9 +197,10 @@ class Shim:
         except BlockingIOError:
             return 0
         if self._logs[reader].write(data):
-            with suppress(OSError):  # never wait for a runner that hangs
-                if select.select([], [self._control], [], 0)[1]:
-                    self._send({"rotated": True})
+            writable = select.poll()  # select(2) rejects the descriptors from 1,024, which a runner with many tasks has
+            writable.register(self._control, select.POLLOUT)
+            if writable.poll(0):  # never wait for a runner that hangs
+                self._send({"rotated": True})
         return len(data)
 
     def _on_output(self, reader: int) -> None:
