@@ -137,10 +137,14 @@ class Table(Generic[Key, Row]):
 
     def group(self, by: Callable[[Row], Group]) -> SecondaryIndex[Group, Key]:
         """Add and return a secondary index on the value `by(row)`. The table must still be empty."""
-        assert not self._page_of, "an index must be added while the table is empty"
         groups: SecondaryIndex[Group, Key] = SecondaryIndex(by)
-        self._groups.append(groups)
+        self.add_index(groups)
         return groups
+
+    def add_index(self, index: SecondaryIndex[Any, Key]) -> None:
+        """Keep a secondary index, which may be of a subclass, up to date. The table must still be empty."""
+        assert not self._page_of, "an index must be added while the table is empty"
+        self._groups.append(index)
 
     def watch(self) -> dict[Key, None]:
         """Return a dict that collects the key of every row that is put or dropped from here on.

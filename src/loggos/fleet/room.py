@@ -6,43 +6,19 @@ from collections import Counter
 from collections.abc import Iterator
 
 from loggos.fleet.bounds import NODE_TASKS_MAX
+from loggos.fleet.holdings import Held, amounts_of
 from loggos.fleet.table_rows import FleetNode, Task
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import DEFAULT_QUEUE, QueueSpec, WorkloadSpec
 
 
-def amounts_of(spec: WorkloadSpec) -> dict[str, int]:
-    """Return what one task reserves, by the names that queues use."""
-    resources = spec.resources
-    return {"cpu_milli": resources.cpu_milli, "memory_mib": resources.memory_mib, "gpu_milli": 1000 * resources.gpus}
-
-
-class _NodeUse:
-    """What the tasks on one node hold."""
-
-    def __init__(self) -> None:
-        self.amounts: Counter[str] = Counter()
-        self.tasks = 0
-        self.ports: set[int] = set()
-        self.devices: set[int] = set()
-
-    def add(self, spec: WorkloadSpec, devices: tuple[int, ...]) -> None:
-        self.amounts.update(amounts_of(spec))
-        self.tasks += 1
-        self.ports.add(spec.port)
-        self.devices.update(devices)
-
-
 class Room:
-    """The room that is left while the tables do not change, optionally as if the task `without` had ended.
-
-    It adds up only the nodes and queues about which it is asked.
-    """
+    """The room that is left while the tables do not change, optionally as if the task `without` had ended."""
 
     def __init__(self, tables: FleetTables, without: Task | None = None) -> None:
         self._tables = tables
-        self._without = without
-        self._nodes: dict[int, _NodeUse] = {}
+        self._without = without if without is not None and without.holds_room else None
+        self._nodes: dict[int, Held] = {}
         self._queues: dict[str, Counter[str]] = {}
 
     def obstacle(self, spec: WorkloadSpec, node: FleetNode, devices: tuple[int, ...] | None = None) -> str:
@@ -58,7 +34,7 @@ class Room:
         if spec.port and spec.port in use.ports:
             return f"port {spec.port} is taken on node {node.node}"
         if devices is not None:
-            free = set(range(offer.gpus)) - use.devices
+            free = {device for device in range(offer.gpus) if not use.devices[device]}
             if not len(devices) == len(free.intersection(devices)) == spec.resources.gpus:
                 return f"it needs {spec.resources.gpus} of the free GPUs {sorted(free)} of node {node.node}"
         for queue in self._limited_queues(spec.queue):
@@ -74,12 +50,11 @@ class Room:
         for queue in self._limited_queues(spec.queue):
             self._use_of_queue(queue.name).update(amounts_of(spec))
 
-    def _use_of_node(self, node: int) -> _NodeUse:
+    def _use_of_node(self, node: int) -> Held:
         if node not in self._nodes:
-            use = self._nodes[node] = _NodeUse()
-            for task in self._tables.tasks_on(node):
-                if task is not self._without:
-                    use.add(self._tables.spec_of(task), task.devices)
+            use = self._nodes[node] = self._tables.holders_by_node.held(node).copy()
+            if self._without is not None and self._without.node == node:
+                use.add(self._tables.spec_of(self._without), self._without.devices, -1)
         return self._nodes[node]
 
     def _limited_queues(self, name: str) -> Iterator[QueueSpec]:
@@ -95,9 +70,10 @@ class Room:
         if name not in self._queues:
             tables = self._tables
             used = self._queues[name] = Counter()
-            ignored = self._without and (self._without.workload, self._without.revision)
-            members = [each.name for each in tables.queues if any(up.name == name for up in self._limited_queues(each.name))]
-            for key in (key for member in members for key in tables.revisions_by_queue.of(member)):
-                if count := tables.holders_by_revision.count(key) - (key == ignored):
-                    used.update({what: count * amount for what, amount in amounts_of(tables.revisions[key].spec).items()})
+            ignored = None if self._without is None else tables.spec_of(self._without)
+            for member in tables.queues:
+                if any(up.name == name for up in self._limited_queues(member.name)):
+                    used.update(tables.holders_by_node.held(member.name).amounts)
+                    if ignored is not None and (ignored.queue or DEFAULT_QUEUE) == member.name:
+                        used.subtract(amounts_of(ignored))
         return self._queues[name]

@@ -15,6 +15,7 @@ from loggos.base.ids import Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError, TableStateMachine
 from loggos.base.table import Table
 from loggos.fleet.bounds import CHANGES_KEPT, LIST_ITEMS_MAX, clipped
+from loggos.fleet.holdings import Holdings
 from loggos.fleet.table_rows import (
     Change,
     FleetNode,
@@ -28,7 +29,7 @@ from loggos.fleet.table_rows import (
     TaskState,
     Workload,
 )
-from loggos.fleet.workloads import DEFAULT_QUEUE, Pairs, QueueSpec, WorkloadSpec
+from loggos.fleet.workloads import Pairs, QueueSpec, WorkloadSpec
 
 
 class FleetTables(TableStateMachine):
@@ -51,10 +52,8 @@ class FleetTables(TableStateMachine):
         self.tasks_by_run = self.tasks.group(lambda task: task.run)
         self.tasks_by_revision = self.tasks.group(lambda task: (task.workload, task.revision))
         self.open_by_workload = self.tasks.group(lambda task: None if task.state is TaskState.ENDED else task.workload)
-        self.holders_by_node = self.tasks.group(lambda task: task.node if task.holds_room else None)
-        self.holders_by_revision = self.tasks.group(lambda task: (task.workload, task.revision) if task.holds_room else None)
+        self.holders_by_node = Holdings(self.tasks, self.spec_of)
         self.revisions_by_workload = self.revisions.group(lambda revision: revision.workload)
-        self.revisions_by_queue = self.revisions.group(lambda revision: revision.spec.queue or DEFAULT_QUEUE)
         self.revisions_by_parent = self.revisions.group(lambda revision: revision.spec.parent)
         self.revisions_on_every_node = self.revisions.group(lambda revision: revision.spec.is_on_every_node)
         self.revisions_with_cron = self.revisions.group(lambda revision: bool(revision.spec.cron))

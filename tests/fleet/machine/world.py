@@ -197,6 +197,8 @@ class World:
             ports = [spec.port for spec in specs if spec.port]
             assert sum(spec.resources.cpu_milli for spec in specs) <= node.offer.cpu_milli, "overfull"
             assert len(ports) == len(set(ports)), "overfull"
+            held = machine.holders_by_node.held(node.node)
+            assert (held.tasks, held.amounts["cpu_milli"]) == (len(specs), sum(spec.resources.cpu_milli for spec in specs))
         owners: dict[str, tuple[int, int]] = {}
         for host in (*self.hosts.values(), *self.abandoned):
             for number, process in host.processes.items():
