@@ -208,6 +208,33 @@ def test_an_impossible_task_holds_nobody_up():
     )
 
 
+@pytest.mark.parametrize("run_ms", [0, 86_400_000])
+def test_a_task_that_may_never_end_keeps_its_node_closed_for_only_an_hour(run_ms):
+    board = Board(4)
+    board.batch("endless", run_ms=run_ms)
+    board.round()
+    board.batch("large", cpus=4)
+    board.batch("small")
+    board.round()
+    assert not board.ids("small")
+    board.now_ms += 3_600_000
+    board.round()
+    assert bool(board.ids("small")) == (not run_ms)
+
+
+def test_a_large_task_waits_for_another_node_than_that_of_a_task_that_may_never_end():
+    board = Board(2, 2)
+    board.batch("endless")
+    board.batch("small", 100)
+    board.round()
+    board.batch("large", cpus=2, queue="other")
+    for _ in range(12):
+        board.now_ms += 600_000
+        board.end(board.ids("small")[0])
+        board.round()
+    assert board.ids("large")
+
+
 def test_a_replica_does_not_wait_behind_a_large_batch_task():
     board = Board(4)
     board.batch("first")

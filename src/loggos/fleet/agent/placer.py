@@ -1,7 +1,8 @@
 """The scheduling agent's loop, which proposes what placement/decide.py decides.
 
-A round runs only while a task is pending, and only after a node, a queue or the state of a task has changed. Two agents may both
-take themselves for the scheduler for a moment. That is safe, because the state machine checks every placement.
+A round runs only while a task is pending, and only after a node, a queue or the state of a task has changed, or a task has
+come to count as endless. Two agents may both take themselves for the scheduler for a moment. That is safe, because the state
+machine checks every placement.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from loggos.base.errors import InputError
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.placement.view import has_run_long
 from loggos.fleet.table_rows import TaskState
 
 if TYPE_CHECKING:
@@ -55,7 +57,8 @@ class Placer:
         machine = context.machine
         if not context.is_scheduler or not machine.tasks_by_state.count(TaskState.PENDING):
             return None
-        terms = [(task.id, task.term) for task in machine.tasks if task.state is not TaskState.ENDED]
+        now_ms = context.log.cluster_ms
+        terms = [(task.id, task.term, has_run_long(task, now_ms)) for task in machine.tasks if task.state is not TaskState.ENDED]
         return context.epoch, list(machine.nodes), list(machine.queues), terms
 
     async def _round(self) -> None:

@@ -19,14 +19,14 @@ from loggos.fleet.scheduler.scheduler import Scheduler
 from loggos.fleet.scheduler.specs import TaskId
 from loggos.fleet.table_rows import Task
 
-ASSIGNMENTS_MAX: Final = 64  # per command, except for a gang: bounds the time to apply it
+ASSIGNMENTS_MAX: Final = 32  # per command, except for a gang: bounds the time to apply it
 DETAILED_JOBS_MAX: Final = 16  # pending jobs whose reason lists what is free: bounds the entries that one change causes
 DETAILED_TASKS_MAX: Final = 3  # the tasks of each such job that get that reason
 
 
 def decide(tables: Tables, now_ms: int, node: int, epoch: int) -> list[Place | Evict | Explain]:
     """Return the commands that the agent of `node` and `epoch` should propose at the cluster time `now_ms`, urgent ones first."""
-    cluster = ClusterView(tables)
+    cluster = ClusterView(tables, now_ms)
     scheduler = Scheduler.of(cluster.view, POLICY)
     plan = scheduler.step((), now_ms / 1000)
     reasons = Reasons(cluster, scheduler.fleet, plan)

@@ -26,6 +26,8 @@ SLOTS: Final = "tasks"  # each task takes one of a node's NODE_TASKS_MAX
 # The run time of a batch task without a limit. It does end, so nodes can be reserved for a large job that waits for it. But it
 # ends after every task that started before it, so it never slips in ahead of that job.
 UNLIMITED_RUN_S: Final = 1e9
+# Once such a task has run for this long, it may never end. Like a service, it is then not waited for, so it keeps no node closed.
+ENDLESS_AFTER_MS: Final = 3_600_000
 
 
 class TaskGroup(NamedTuple):
@@ -38,7 +40,7 @@ class TaskGroup(NamedTuple):
 class ClusterView:
     """The scheduler's `view` of the tables, with the means to find the rows that its decisions are about."""
 
-    def __init__(self, tables: Tables) -> None:
+    def __init__(self, tables: Tables, now_ms: int = 0) -> None:
         self.nodes = {node_name(node.node): node for node in sorted(tables.nodes, key=attrgetter("node"))}
         self.groups: dict[str, TaskGroup] = {}
         specs = {(revision.workload, revision.number): revision.spec for revision in tables.revisions}
@@ -58,7 +60,7 @@ class ClusterView:
                 held.append(HeldTask(TaskId(name, len(group.tasks)), placement, task.since_ms / 1000, task.is_ready, is_stopping))
             group.tasks.append(task)
         queues = _queues(tables.queues)
-        jobs = [_job(name, group, _leaf(queues, group.spec.queue or DEFAULT_QUEUE)) for name, group in self.groups.items()]
+        jobs = [_job(name, each, _leaf(queues, each.spec.queue or DEFAULT_QUEUE), now_ms) for name, each in self.groups.items()]
         nodes = [_node(name, node) for name, node in self.nodes.items()]
         self.view = FleetView(nodes, jobs, held, list(queues.values()), _promised(self.groups))
 
@@ -70,6 +72,11 @@ class ClusterView:
 def node_name(node: int) -> str:
     """Return the scheduler's name for a node. Names sort like ids, so ties go to the lowest id."""
     return f"{node:010}"
+
+
+def has_run_long(task: Task, now_ms: int) -> bool:
+    """Return whether a task has run for so long that only a time limit promises its end."""
+    return task.state is TaskState.RUNNING and now_ms - task.since_ms > ENDLESS_AFTER_MS
 
 
 def _promised(groups: dict[str, TaskGroup]) -> list[str]:
@@ -113,9 +120,10 @@ def _node(name: str, node: FleetNode) -> Node:
     return Node(name, amounts, offer.gpus, labels, offer.taints, is_open)
 
 
-def _job(name: str, group: TaskGroup, queue: str) -> Job:
+def _job(name: str, group: TaskGroup, queue: str, now_ms: int) -> Job:
     spec, tasks = group
     is_service = spec.kind is Kind.SERVICE
+    is_endless = is_service or (not spec.timing.run_ms and any(has_run_long(task, now_ms) for task in tasks))
     constraints = [Constraint(one.label, Match(one.test), one.values) for one in spec.constraints]
     if tasks[0].state is TaskState.PENDING and tasks[0].wanted_node:
         constraints.append(Constraint(NODE_LABEL, Match.IS, (str(tasks[0].wanted_node),)))
@@ -129,7 +137,7 @@ def _job(name: str, group: TaskGroup, queue: str) -> Job:
         gang=len(tasks) if spec.is_gang else 0,
         constraints=tuple(constraints),
         tolerates=spec.tolerates,
-        runtime_s=None if is_service else spec.timing.run_ms / 1000 or UNLIMITED_RUN_S,
+        runtime_s=None if is_endless else spec.timing.run_ms / 1000 or UNLIMITED_RUN_S,
         preemptible=not spec.is_on_every_node,  # it could run nowhere else
         soft_spread=SoftSpread(spec.name, spec.spread) if is_service or spec.spread else None,
         urgent=is_service,  # a lost replica is not kept waiting for a batch task
