@@ -92,7 +92,8 @@ class HistoryApi:
             for page in (page for of_node in pages.values() for page in of_node):
                 merged.add(page)
                 await asyncio.sleep(0)  # the agent's heartbeats and leases must not wait for a long query
-            series = merged.series(list(dict.fromkeys(query.metrics or UNITS[query.scope])))
+            metrics = list(dict.fromkeys(query.metrics or UNITS[query.scope]))
+            series = await self._context.env.loop.run_in_executor(None, merged.series, metrics)
         visible = [one for one in series if is_visible(call.principal, one.scope, one.name)]
         return History(selection.start_s, selection.end_s, selection.step_s, sample_s, list(pages), missing, visible)
 

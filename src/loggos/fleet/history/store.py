@@ -94,6 +94,7 @@ class HistoryStore:
         self._connection: sqlite3.Connection | None = None
         self._series: dict[Key, tuple[int, int]] = {}  # the id, and when it was last written
         self._written_s = 0  # the seconds that have been sampled into this file
+        self._full_at_s: dict[Scope, int] = {}  # when a scope last had no space, so that one sample searches it only once
         self.left_out = 0  # the series of the last sample for which there was no space
 
     def close(self) -> None:
@@ -144,11 +145,14 @@ class HistoryStore:
         return series
 
     def _make_space(self, db: sqlite3.Connection, scope: Scope) -> bool:
+        if self._full_at_s.get(scope) == self._written_s:
+            return False
         others = [(written_s, series, key) for key, (series, written_s) in self._series.items() if key.scope == scope]
         if len(others) < SERIES_MAX[scope]:
             return True
         written_s, series, key = min(others)
         if self._written_s - written_s < IDLE_S:
+            self._full_at_s[scope] = self._written_s
             return False
         db.execute("DELETE FROM series WHERE id = ?", (series,))  # its points go with their steps; an id is never reused
         del self._series[key]
@@ -249,6 +253,7 @@ class HistoryStore:
         db.create_function("add_histograms", 2, _add_histograms, deterministic=True)
         rows = db.execute("SELECT id, scope, name, metric, written FROM series")
         self._series = {Key(scope, name, metric): (series, written_s) for series, scope, name, metric, written_s in rows}
+        self._full_at_s = {}
         self._written_s = db.execute("SELECT max(written) FROM steps").fetchone()[0] or 0
         return db
 
