@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.autoscaling import Measurements, ScalingWindow, demand_of
+from loggos.fleet.autoscaling import Demand, Measurements, ScalingWindow, demand_of
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.table_rows import RolloutState, Task, TaskState, Workload
 from loggos.fleet.workloads import Autoscale, Signal
@@ -22,12 +22,13 @@ class Service:
         self.now_s = 0
         self.commands = []
 
-    def run(self, *demands):
+    def run(self, *demands, is_lower_bound=False):
         """Return the count after each demand."""
         counts = []
         for demand in demands:
             self.now_s += 10
-            if command := self.window.decide(self.workload, CPU, demand, self.now_s):
+            measured = None if demand is None else Demand(demand, is_lower_bound)
+            if command := self.window.decide(self.workload, CPU, measured, self.now_s):
                 self.commands.append(command)
                 self.workload = replace(self.workload, replicas=command.replicas)
             counts.append(self.workload.replicas)
@@ -75,6 +76,13 @@ def test_missing_data_is_not_idleness():
     assert set(service.run(*[0] * 20, *[None] * 40, *[0] * 30)) == {3}
 
 
+def test_replicas_that_fail_their_health_checks_let_the_count_rise_but_not_fall():
+    """Overload made replicas unready, and the autoscaler no longer saw their load (kubernetes#64088)."""
+    service = Service(4)
+    assert set(service.run(*[1_000] * 40, is_lower_bound=True)) == {4}
+    assert service.run(3_000, is_lower_bound=True) == [6]
+
+
 def test_steady_load_with_noise_causes_no_reversal():
     rng = random.Random(1)
     counts = Service(1).run(*[rng.gauss(2_000, 100) for _ in range(2_000)])
@@ -85,9 +93,10 @@ def test_the_demand_is_a_total_and_needs_every_serving_replica():
     """An average per replica falls when idle replicas are added, and hides what the others bear (ray#18925)."""
     tasks = [Task(task, "api", 1, 1, TaskState.RUNNING, node=task, is_ready=task < 3) for task in (1, 2, 3)]
     samples = {1: Sample({}, serving_cpu={1: 0.75}), 2: Sample({}, serving_cpu={2: 0.25})}
-    assert demand_of("api", CPU, tasks, Measurements(samples, [1, 2, 3], [])) == 1_000
-    for incomplete in ({1: samples[1]}, {1: samples[1], 2: Sample({})}):
-        assert demand_of("api", CPU, tasks, Measurements(incomplete, [1], [])) is None
+    assert demand_of("api", CPU, tasks[:2], Measurements(samples, [1, 2, 3], [])) == Demand(1_000)
+    assert demand_of("api", CPU, tasks, Measurements(samples, [1, 2, 3], [])) == Demand(1_000, True)
+    assert demand_of("api", CPU, tasks[:2], Measurements({1: samples[1], 2: Sample({})}, [1, 2], [])) == Demand(750, True)
+    assert demand_of("api", CPU, tasks, Measurements({1: samples[1]}, [1], [])) is None
     assert demand_of("api", CPU, tasks[2:], Measurements(samples, [1, 2], [])) is None
 
 
@@ -96,8 +105,8 @@ def test_requests_and_lag_need_every_live_node():
     samples = {1: Sample(values, has_lag=True), 2: Sample(values, has_lag=True), 3: Sample({})}
     requests = Autoscale(Signal.REQUESTS, 1, 1, 9)
     lag = Autoscale(Signal.LAG, 1, 1, 9, "workers")
-    assert demand_of("api", requests, [], Measurements(samples, [1, 2, 3], [])) == 5
+    assert demand_of("api", requests, [], Measurements(samples, [1, 2, 3], [])) == Demand(5)
     assert demand_of("api", requests, [], Measurements(samples, [1, 2, 3, 4], [])) is None
     assert demand_of("unrouted", requests, [], Measurements(samples, [1, 2, 3], [])) is None
-    assert demand_of("api", lag, [], Measurements(samples, [], [1, 2])) == 200
+    assert demand_of("api", lag, [], Measurements(samples, [], [1, 2])) == Demand(200)
     assert demand_of("api", lag, [], Measurements(samples, [], [1, 2, 3])) is None
