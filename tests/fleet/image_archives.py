@@ -70,8 +70,9 @@ def oci_members(layers, platforms=(), **settings):
 
 
 def docker_members(layers, **settings):
-    """Return the files that `docker save` wrote before version 25, by name."""
-    members = {f"{number}/layer.tar": tar_of(layer) for number, layer in enumerate(layers)}
+    """Return the files that `docker save` wrote before version 25, by name. A layer is its entries or its bytes."""
+    tars = [layer if isinstance(layer, bytes) else tar_of(layer) for layer in layers]
+    members = {f"{number}/layer.tar": tar for number, tar in enumerate(tars)}
     configuration = configuration_of(members.values(), host_platform(), settings)
     name = f"{hashlib.sha256(configuration).hexdigest()}.json"
     return members | {name: configuration, "manifest.json": json.dumps([{"Config": name, "Layers": list(members)}]).encode()}

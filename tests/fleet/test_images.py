@@ -49,9 +49,8 @@ def test_layers_add_replace_and_remove(tmp_path, members_of):
     assert settings == {"command": ["a", "b"], "environment": {"A": "b=c"}, "directory": "/a", "uid": 0, "gid": 0, "home": "/"}
 
 
-def test_a_layer_of_no_bytes_and_an_index_without_manifests_are_accepted(tmp_path, monkeypatch):
-    monkeypatch.setattr("tests.fleet.image_archives.tar_of", lambda entries: tar_of(entries) if entries else b"")
-    root, _ = unpack(tmp_path, docker_members([[entry("a")], []]) | {"index.json": b'{"manifests": null}'})
+def test_a_layer_of_no_bytes_and_an_index_without_manifests_are_accepted(tmp_path):
+    root, _ = unpack(tmp_path, docker_members([[entry("a")], b""]) | {"index.json": b'{"manifests": null}'})
     assert names_in(root) == ["a"]
 
 

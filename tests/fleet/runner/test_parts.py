@@ -1,6 +1,5 @@
 """The parts of the runner that need no runner: backoff, signals, ports, logs, messages, and cgroup v2 against fake files."""
 
-import errno
 import os
 import signal
 import subprocess
@@ -16,7 +15,7 @@ from loggos.fleet.runner.landlock import is_exposed
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import SEGMENT_BYTES, LogBudget, LogWriter, read_log
 from loggos.fleet.runner.ports import PortPool
-from loggos.fleet.runner.processes import proportional_bytes, read_process, send_signal
+from loggos.fleet.runner.processes import read_process, rollup_bytes, send_signal
 from loggos.fleet.runner.protocol import launch_from_json, launch_to_json, status_from_json, status_to_json
 from loggos.fleet.runner.settings import PORTS
 from loggos.fleet.runner.shim import BACKOFF_MS_MAX, backoff_ms
@@ -170,20 +169,15 @@ def test_v2_is_left_alone_if_it_is_shared_or_lacks_a_controller(unit, name, cont
     assert files_below(unit) == before
 
 
-def test_v1_accepts_a_quota_above_that_of_the_node_s_own_container(tmp_path, monkeypatch):
-    def write(path, value):
-        if path.name == "cpu.cfs_quota_us":
-            raise OSError(errno.EINVAL, "Invalid argument")
-
-    monkeypatch.setattr("loggos.fleet.runner.cgroups._write", write)
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_v1_accepts_a_quota_above_that_of_the_node_s_own_container(tmp_path):
+    (tmp_path / "cpu.cfs_quota_us").symlink_to("/proc/self/oom_score_adj")  # which also rejects a large number with EINVAL
     CgroupV1({"cpu": tmp_path, "memory": tmp_path}).limit(replace(LAUNCH, cpu_limit_milli=4_000))
 
 
-def test_polling_does_not_count_mapped_files(monkeypatch):
-    process = read_process(os.getpid())
+def test_polling_does_not_count_mapped_files():
     rollup = b"1000-2000 ---p 0 00:00 0 [rollup]\nRss: 990 kB\nPss: 900 kB\nPss_Anon: 60 kB\nPss_File: 800 kB\nPss_Shmem: 40 kB\n"
-    monkeypatch.setattr("loggos.fleet.runner.processes._read", lambda path: rollup)
-    assert proportional_bytes(process) == 100 << 10
+    assert (rollup_bytes(rollup), rollup_bytes(b"")) == (100 << 10, None)
 
 
 def test_v2_counters(tmp_path):

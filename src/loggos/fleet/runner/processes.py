@@ -97,13 +97,16 @@ def descendants(root: int, excluded: Collection[int] = ()) -> list[Process]:
 
 
 def proportional_bytes(process: Process) -> int:
-    """Return a process's memory with shared pages divided among their users. This is slower to read than `resident_bytes`.
+    """Return a process's memory with shared pages divided among their users. This is slower to read than `resident_bytes`."""
+    size_bytes = rollup_bytes(_read(f"/proc/{process.pid}/smaps_rollup"))
+    return process.resident_bytes if size_bytes is None else size_bytes
 
-    Mapped files do not count, since a cgroup would reclaim them instead of killing a process.
-    """
-    rows = map(bytes.split, _read(f"/proc/{process.pid}/smaps_rollup").splitlines())
+
+def rollup_bytes(rollup: bytes) -> int | None:
+    """Return the memory in a smaps_rollup file, if any. Mapped files do not count, since a cgroup would reclaim them."""
+    rows = map(bytes.split, rollup.splitlines())
     kib = {row[0]: int(row[1]) for row in rows if row[0].startswith(b"Pss")}
-    return (kib[b"Pss:"] - kib.get(b"Pss_File:", 0)) << 10 if kib else process.resident_bytes
+    return (kib[b"Pss:"] - kib.get(b"Pss_File:", 0)) << 10 if kib else None
 
 
 def open_pidfd(pid: int) -> int | None:
