@@ -63,6 +63,7 @@ def test_every_key_reaches_the_specification() -> None:
         (SERVICE + "cpu = nan", "3: service.a.cpu: nan is not an amount"),
         (SERVICE + "cpu = 2\ncpu_limit = 1", "4: service.a.cpu_limit: is less than"),
         (SERVICE + "replicas = true", "3: service.a.replicas: true is not a whole number"),
+        (SERVICE + "singleton = true\nreplicas = 0", "4: service.a.replicas: contradicts singleton"),
         (SERVICE + "singleton = true\nreplicas = 2", "4: service.a.replicas: contradicts singleton"),
         (SERVICE + "autoscale = {min = 3, max = 2, cpu = 1}", "3: service.a.autoscale.max: 2 is not a whole number from 3"),
         (SERVICE + "autoscale = {max = 2, lag = 1}", "3: service.a.autoscale.group: lag and group go together"),

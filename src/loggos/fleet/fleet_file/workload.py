@@ -57,7 +57,7 @@ def read_service(name: str, section: Section) -> WorkloadSpec:
         "singleton": is_singleton,
         "every_node": is_on_every_node,
         "autoscale": autoscale is not None,
-        "replicas": "replicas" in section and not (is_singleton and replicas <= 1),
+        "replicas": "replicas" in section and not (is_singleton and replicas == 1),
     }
     rivals = [key for key in section.values if sets_count.get(key)]
     if len(rivals) > 1:
