@@ -157,7 +157,7 @@ def scale(
         if as_json:
             text.print_json({"name": name, "before": result["before"], "replicas": replicas, "workloads": statuses})
         for status in statuses:
-            if status.ready < status.wanted:
+            if status.ready < status.wanted or not _is_scaled(status):
                 _fail_with_causes(api, status, f"{name} has {text.progress(status)}, and keeps trying", as_json)
 
 
@@ -173,7 +173,7 @@ def _fail_with_causes(api: FleetClient, status: Status, message: str, as_json: b
 
 def revert(
     name: NameArgument,
-    revision: Annotated[int, Argument(metavar="REVISION", min=0, help="The default is the one before the current")] = 0,
+    revision: Annotated[int, Argument(metavar="REVISION", min=0, help="The default is the last one that worked")] = 0,
     detach: DetachOption = False,
     timeout: TimeoutOption = DEFAULT_TIMEOUT,
     cluster: ClusterOption = DEFAULT_CLUSTER,

@@ -16,7 +16,7 @@ from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, R
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.api.workload_rows import WorkloadRows, find_rows
 from loggos.fleet.runner.interface import LogChunk, RunnerUnavailableError
-from loggos.fleet.table_rows import RunState, Task, TaskState
+from loggos.fleet.table_rows import Cause, RunState, Task, TaskState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.context import AgentContext
@@ -27,6 +27,7 @@ NOTES_MAX: Final = 5  # distinct reasons; more would hide the output
 # A runner does not announce output, so it is asked again after a pause, but only while a client waits.
 PAUSE_FIRST_S: Final = 0.05
 PAUSE_MAX_S: Final = 0.5
+ENDED_OUTPUT_WAIT_MS: Final = 20_000  # after a task's exit, for a node that does not respond; longer than a node's restart
 
 
 class ReadLogs(Arguments, frozen=True):
@@ -109,12 +110,17 @@ class LogApi:
                 notes.append(f"node {task.node} does not respond, so the output of its tasks is missing")
             elif task.state is TaskState.PENDING and task.reason:
                 notes.append(f"pending. {task.reason}")
-            if task.state is TaskState.ENDED and all(not each.data or each.offset + len(each.data) >= each.end for each in pair):
+            is_read = all(not each.data or each.offset + len(each.data) >= each.end for each in pair)
+            if task.state is TaskState.ENDED and is_read and (pair or not self._has_just_exited(task)):
                 del offsets[task.id]
         newest = max([task.id for task in rows.tasks], default=0)
         cursor = LogCursor(offsets, newest, tuple(dict.fromkeys(notes))[:NOTES_MAX])
         has_several = not arguments.task and (rows.is_service or rows.spec.count > 1)
         return Logs(tuple(output), cursor, not offsets and _has_ended(rows, arguments), has_several, call.is_current)
+
+    def _has_just_exited(self, task: Task) -> bool:
+        wall_ms = self._context.env.clock.wall_ms()
+        return task.exit is not None and task.exit.cause is Cause.EXITED and wall_ms - task.exit.wall_ms < ENDED_OUTPUT_WAIT_MS
 
     async def _ask(self, call: Call, rows: WorkloadRows, node: int, offsets: dict[int, tuple[int, int]]) -> Chunks:
         """Return what a node's tasks have written, or nothing if it does not respond. One that is down is not waited for."""

@@ -57,7 +57,7 @@ class SetReplicas(Named, frozen=True):
 
 
 class RevertTo(Named, frozen=True):
-    """Names a workload and one of its revisions, or 0 for the one before the current."""
+    """Names a workload and one of its revisions, or 0 for the last one before the current that has not failed."""
 
     revision: int = 0
 
@@ -167,9 +167,10 @@ class WorkloadApi:
     async def _revert(self, call: Call, arguments: RevertTo) -> Applied:
         rows = find_rows(self._context.machine, call, arguments.name)
         current = rows.workload.revision
-        number = arguments.revision or max([each for each in rows.revisions if each < current], default=0)
+        earlier = [each.number for each in rows.revisions.values() if each.number < current and not each.has_failed]
+        number = arguments.revision or max(earlier, default=0)
         if number not in rows.revisions:
-            wanted = f"revision {number}" if number else f"revision before {current}"
+            wanted = f"revision {number}" if number else f"working revision before {current}"
             raise FleetApiError(f"{rows.name} has no {wanted}: it has {', '.join(map(str, rows.revisions))}", 404)
         require_rights_to_run(self._context.access, call, rows.revisions[number])
         await commit(self._context, Revert(rows.name, number, call.principal.name))

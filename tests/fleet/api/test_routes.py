@@ -1,0 +1,40 @@
+"""The routes for workloads and logs, over a state machine without a cluster."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from loggos.fleet.agent.context import AgentUnreachableError
+from loggos.fleet.api.calls import Call
+from loggos.fleet.api.logs import ENDED_OUTPUT_WAIT_MS, LogApi, ReadLogs
+from loggos.fleet.table_rows import Cause, Run, RunState
+from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, ended, rows
+from tests.fleet.api.test_lent_rights import call, submitter
+from tests.fleet.machine.world import World, service
+from tests.fleet.secrets.test_fencing import CLIENT
+
+
+def test_a_revert_goes_to_the_last_revision_that_worked():
+    world = World()
+    for command in "serve", "missing", "serve 3":
+        world.apply(service(command=command), ticks=20)
+    assert call(world, submitter("alice"), "fleet.revert", name="api").revision == 1
+    assert call(world, submitter("alice"), "fleet.revert", name="api", revision=2).revision == 2
+
+
+@pytest.mark.parametrize(
+    ("cause", "later_ms", "is_finished"),
+    [(Cause.EXITED, 0, False), (Cause.EXITED, ENDED_OUTPUT_WAIT_MS, True), (Cause.LOST, 0, True)],
+)
+def test_the_output_of_a_task_that_has_just_exited_outlasts_a_restart_of_its_agent(cause, later_ms, is_finished):
+    """The output of a short command got lost (kubernetes#28695), and following one did not end with it (nomad#26693)."""
+
+    async def ask(*_):
+        raise AgentUnreachableError("it restarts")
+
+    clock = SimpleNamespace(wall_ms=lambda: NOW_MS + later_ms)
+    api = LogApi(SimpleNamespace(answer=lambda *_: None, ask=ask, env=SimpleNamespace(clock=clock)))
+    known = rows(ended(cause, run=1), spec=BATCH, runs=(Run(1, "api", 1, state=RunState.SUCCEEDED),))
+    logs = asyncio.run(api._read(Call(submitter("alice"), CLIENT), known, ReadLogs("api")))
+    assert logs.is_finished == is_finished and "node 1 does not respond" in logs.cursor.notes[0]
