@@ -68,7 +68,7 @@ def run(
     """Run a command on the cluster, show its output, and exit with its code.
 
     Ctrl-C stops the task. It reads no input. The exit code is 137 if it ran out of memory, 124 after --timeout, and 127 if it
-    could not start.
+    could not start. It is 1 if the task succeeded, but a file or pipe did not get all of its standard output.
 
     Example: loggos run -- python -c 'print(6 * 7)'
 
@@ -152,7 +152,7 @@ def _with_folder(api: FleetClient, spec: WorkloadSpec, folder: Path) -> Workload
 def _run(api: FleetClient, spec: WorkloadSpec, *, is_detached: bool, as_json: bool) -> None:
     with stopped_on_interrupt(api, spec.name):
         submit(api, spec)
-        code = 0 if is_detached else follow_run(api, spec.name, as_json=as_json)
+        code = 0 if is_detached else follow_run(api, spec.name, as_json=as_json, needs_output=not sys.stdout.isatty())
     if is_detached and as_json:
         print_json({"name": spec.name})
     elif is_detached:
@@ -170,11 +170,17 @@ def submit(api: FleetClient, spec: WorkloadSpec, *, is_dry_run: bool = False) ->
         raise InputError(f"--{refusal.key}: {refusal.reason}")
 
 
-def follow_run(api: FleetClient, name: str, number: int = 0, *, as_json: bool = False) -> int:
-    """Print the output of a batch task's run `number`, or of its latest, until it ends. Return its exit code."""
+def follow_run(api: FleetClient, name: str, number: int = 0, *, as_json: bool = False, needs_output: bool = False) -> int:
+    """Print the output of a batch task's run `number`, or of its latest, until it ends. Return its exit code.
+
+    With `needs_output`, this raises CommandError instead of returning 0 if some of the standard output is missing.
+    """
     printer = Printer(is_raw=True, as_json=as_json)
+    has_gap = False
     for logs in follow(api, name, run=number):
         printer.write_all(logs)
+        has_gap |= any(each.skipped and each.stream == "stdout" for each in logs.output)
+        has_gap |= logs.is_finished and bool(logs.cursor.notes)  # At the end, only a silent node has a note.
     details = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
     ended = next((each for each in reversed(details.runs) if number in (0, each.id)), None)
     if ended is None or ended.exit_code is None:
@@ -187,12 +193,15 @@ def follow_run(api: FleetClient, name: str, number: int = 0, *, as_json: bool = 
             warn(f"{finding.what} {advice}".strip())
     if as_json:
         print_json({"name": name, "run": ended.id, "state": ended.state, "exit_code": ended.exit_code})
+    if needs_output and has_gap and ended.exit_code == 0:
+        advice = "let the task store large results itself, for example with `loggos fs put`"
+        raise CommandError(Situation.OUTPUT_FAILED, f"{name} succeeded, but some of its output is missing: {advice}")
     return ended.exit_code
 
 
 @contextmanager
 def stopped_on_interrupt(api: FleetClient, name: str) -> Iterator[None]:
-    """Stop the workload if a signal, or the closing of standard output, ends the block. A second signal exits at once."""
+    """Stop the workload if a signal, or a failure to write its output, ends the block. A second signal exits at once."""
 
     def interrupt(number: int, _: object) -> None:
         for each in former:
@@ -205,8 +214,8 @@ def stopped_on_interrupt(api: FleetClient, name: str) -> Iterator[None]:
     except _Interrupted as interruption:
         _stop(api, name, is_announced=True)
         sys.exit(128 + interruption.args[0])
-    except BrokenPipeError:
-        _stop(api, name, is_announced=False)
+    except OSError as error:
+        _stop(api, name, is_announced=not isinstance(error, BrokenPipeError))
         raise
     except (ConnectError, OutcomeUnknown) as error:
         if api.has_connected:
