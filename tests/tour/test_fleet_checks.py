@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from loggos.tour.fleet_chapter import SHOP
+from loggos.tour.fleet_chapter import find_shop
 from loggos.tour.fleet_checks import FleetHistory, Order, Phase, fleet_body, prediction_rows, run_checks
 
 ORDERS = [Order(1, 1.1, "a", "1"), Order(3, 3.1, "b", "2"), Order(5, 5.1, error="502 <gone>")]
@@ -53,4 +53,4 @@ def test_the_error_of_the_prediction_is_shown() -> None:
 
 
 def test_the_tour_deploys_the_example_itself() -> None:
-    assert (SHOP / "fleet.toml").read_text() == (Path(__file__).parents[2] / "examples/shop/fleet.toml").read_text()
+    assert (find_shop() / "fleet.toml").read_text() == (Path(__file__).parents[2] / "examples/shop/fleet.toml").read_text()

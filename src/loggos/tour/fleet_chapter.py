@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from http import HTTPStatus
+from importlib import metadata
 from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, TypeVar
@@ -30,7 +31,6 @@ from loggos.tour.fleet_load import Customers, request
 from loggos.tour.processes import TourError
 from loggos.tour.screen import TourScreen
 
-SHOP: Final = Path(__file__).with_name("shop")
 ORDERS_PER_S: Final = 20.0  # even at twice this, the shop leaves most of two cores idle
 REPLICAS: Final = 2  # the API's minimum
 IDLE_S: Final = 2.0  # for samples without load
@@ -39,6 +39,17 @@ POLL_S: Final = 0.1
 REPLACE_AFTER: Final = "1s"  # the default is long enough for a node to restart, which the tour has no time to wait for
 T = TypeVar("T")
 Replica = dict[str, Any]  # as `loggos fleet show --json` lists it
+
+
+def find_shop() -> Path:
+    """Return the folder of the shop example: the one of this checkout, or else the copy that the wheel has installed."""
+    in_checkout = Path(__file__).parents[3] / "examples" / "shop" / "fleet.toml"
+    if in_checkout.is_file():
+        return in_checkout.parent
+    for file in metadata.files("loggos") or ():
+        if file.parts[-2:] == ("shop", "fleet.toml") and (path := Path(str(file.locate()))).is_file():
+            return path.parent
+    raise TourError("cannot find the shop example in this installation: run the tour from a clone of the repository")
 
 
 class FleetChapter:
@@ -73,7 +84,7 @@ class FleetChapter:
     # --- the steps ---
     def _deploy(self) -> int:
         """Deploy the shop, and return the node through whose proxy the customers order. It has the singleton, and stays up."""
-        shutil.copytree(SHOP, self.directory / "shop", ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(find_shop(), self.directory / "shop", ignore=shutil.ignore_patterns("__pycache__"))
         self._edit("[defaults]\n", f'[defaults]\nreplace_after = "{REPLACE_AFTER}"\n')
         self._loggos("fleet", "apply", "shop")
         entry: int = self._wait(lambda: self._ready("promotions"), "the start of the singleton")[0]["node"]
