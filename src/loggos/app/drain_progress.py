@@ -9,7 +9,7 @@ import msgspec
 from loggos.files.blocks import placement
 from loggos.files.blocks.table_rows import AdminState, Block, DataNodes
 from loggos.fleet.constraints import admits
-from loggos.fleet.room import Room
+from loggos.fleet.room import Room, can_restart_gang
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import TaskState
 from loggos.node.registrations.state_machine import Drain
@@ -136,10 +136,13 @@ class DrainSurvey:
         # A singleton or a batch task has no pending successor. It stays where it is until another node has room.
         others = [each for each in fleet.nodes if each.is_live and not each.is_draining and each is not node]
         room = Room(fleet)
+        gangs = {task.run for task in fleet.tasks_on(self._node) if fleet.spec_of(task).is_gang}
+        movable = {run: can_restart_gang(fleet, fleet.runs[run]) for run in gangs}
         for task in fleet.tasks_on(self._node):
             spec = fleet.spec_of(task)
             stops_first = task.is_active and (task.run != 0 or spec.is_exclusive)
-            if stops_first and not any(admits(each, spec) and not room.obstacle(spec, each) for each in others):
+            fits = any(admits(each, spec) and not room.obstacle(spec, each) for each in others)
+            if stops_first and not movable.get(task.run, fits):
                 self._block(f"task {spec.name}", f"no other node has room for {spec.name}: add a node, or stop it")
 
     # --- partitions -------------------------------------------------------------------------------------------------------------

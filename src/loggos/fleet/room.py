@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from loggos.fleet.bounds import NODE_TASKS_MAX
+from loggos.fleet.constraints import admits
 from loggos.fleet.holdings import Held, amounts_of
-from loggos.fleet.table_rows import FleetNode, Task
+from loggos.fleet.table_rows import FleetNode, Run, Task
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import DEFAULT_QUEUE, QueueSpec, WorkloadSpec
 
 
 class Room:
-    """The room that is left while the tables do not change, optionally as if the task `without` had ended."""
+    """The room that is left while the tables do not change, optionally as if the tasks `without` had ended."""
 
-    def __init__(self, tables: FleetTables, without: Task | None = None) -> None:
+    def __init__(self, tables: FleetTables, without: Iterable[Task] = ()) -> None:
         self._tables = tables
-        self._without = without if without is not None and without.holds_room else None
+        self._without = [task for task in without if task.holds_room]
         self._nodes: dict[int, Held] = {}
         self._queues: dict[str, Counter[str]] = {}
 
@@ -53,8 +54,9 @@ class Room:
     def _use_of_node(self, node: int) -> Held:
         if node not in self._nodes:
             use = self._nodes[node] = self._tables.holders_by_node.held(node).copy()
-            if self._without is not None and self._without.node == node:
-                use.add(self._tables.spec_of(self._without), self._without.devices, -1)
+            for task in self._without:
+                if task.node == node:
+                    use.add(self._tables.spec_of(task), task.devices, -1)
         return self._nodes[node]
 
     def _limited_queues(self, name: str) -> Iterator[QueueSpec]:
@@ -70,10 +72,23 @@ class Room:
         if name not in self._queues:
             tables = self._tables
             used = self._queues[name] = Counter()
-            ignored = None if self._without is None else tables.spec_of(self._without)
             for member in tables.queues:
                 if any(up.name == name for up in self._limited_queues(member.name)):
                     used.update(tables.holders_by_node.held(member.name).amounts)
-                    if ignored is not None and (ignored.queue or DEFAULT_QUEUE) == member.name:
-                        used.subtract(amounts_of(ignored))
+                    for ignored in map(tables.spec_of, self._without):
+                        if (ignored.queue or DEFAULT_QUEUE) == member.name:
+                            used.subtract(amounts_of(ignored))
         return self._queues[name]
+
+
+def can_restart_gang(tables: FleetTables, run: Run) -> bool:
+    """Return whether all tasks of a gang would fit the nodes that are not draining, once its present tasks had ended."""
+    spec = tables.spec_of(run)
+    room = Room(tables, map(tables.tasks.__getitem__, tables.tasks_by_run.of(run.id)))
+    missing = spec.count
+    for node in tables.nodes:
+        if node.is_live and not node.is_draining and admits(node, spec):
+            while missing and not room.obstacle(spec, node):
+                room.take(spec, node, ())
+                missing -= 1
+    return not missing

@@ -1,13 +1,22 @@
 """What `loggos members drain` says about a node's tasks."""
 
+import pytest
+
 from loggos.app.drain_progress import DrainSurvey
 from loggos.base.events import NodeDrainChanged
 from loggos.files.state_machine import FilesStateMachine
 from loggos.fleet.commands import Report
+from loggos.fleet.table_rows import TaskState
 from loggos.node.registrations.state_machine import Drain
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.rebalancing import BrokerLayout
-from tests.fleet.machine.world import World, service
+from tests.fleet.machine.world import World, batch, service
+
+
+def progress_of(world):
+    survey = DrainSurvey(Drain(1), StreamsMachine().topics, BrokerLayout({}), FilesStateMachine().blocks.stores)
+    survey.add_tasks(world.machine)
+    return survey.result(is_draining=True)
 
 
 def test_a_drain_that_waits_for_an_unready_replica_says_so():
@@ -18,7 +27,16 @@ def test_a_drain_that_waits_for_an_unready_replica_says_so():
     world.do(Report(sick.node, sick.epoch, sick.id, pid=sick.pid, health="GET /health returned 500"))
     world.event(NodeDrainChanged(1, is_draining=True))
     world.control()
-    survey = DrainSurvey(Drain(1), StreamsMachine().topics, BrokerLayout({}), FilesStateMachine().blocks.stores)
-    survey.add_tasks(world.machine)
-    progress = survey.result(is_draining=True)
+    progress = progress_of(world)
     assert not progress.can_remove and "`loggos fleet why api`" in progress.blockers[0]
+
+
+@pytest.mark.parametrize(("nodes", "moves"), [(2, False), (3, True)])
+def test_a_gang_leaves_a_draining_node_only_if_all_of_it_fits_elsewhere(nodes, moves):
+    world = World(nodes)
+    world.apply(batch(command="work", count=4, cpu=300, is_gang=True), ticks=2)
+    assert any(task.node == 1 for task in world.open("job"))
+    world.event(NodeDrainChanged(1, is_draining=True))
+    assert any("no other node has room for job" in each for each in progress_of(world).blockers) != moves
+    world.run(8)
+    assert [(task.attempt, task.state) for task in world.open("job")] == [(int(moves), TaskState.RUNNING)] * 4

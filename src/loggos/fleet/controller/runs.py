@@ -12,6 +12,7 @@ from typing import Final
 from loggos.fleet.bounds import backoff_ms
 from loggos.fleet.controller.commands import EndRun, NewTask
 from loggos.fleet.controller.step import Step, describe_exit
+from loggos.fleet.room import can_restart_gang
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import Cause, Run, Task, TaskState
 
@@ -45,18 +46,20 @@ class RunPlanner:
         for task in step.tasks:
             if task.run not in active:
                 step.end(task, "its run has ended")
-            elif task.is_active and step.is_displaced(task):
-                self.move_off_draining_node(step, task)
+        displaced = [task for task in step.tasks if task.is_active and step.is_displaced(task)]
         for position, run in enumerate(runs):
+            self.move_off_draining_nodes(step, run, [task for task in displaced if task.run == run.id])
             self.plan_run(step, run, runs[:position])
 
-    def move_off_draining_node(self, step: Step, task: Task) -> None:
-        """Evict a task if its next attempt has somewhere to go. Otherwise it may finish where it is."""
-        spec = step.machine.spec_of(task)
-        if step.fits(spec, step.open_nodes(spec), without=task):
-            step.end(task, f"node {task.node} is draining", is_evicted=True)
-        else:
-            step.recheck()
+    def move_off_draining_nodes(self, step: Step, run: Run, tasks: Sequence[Task]) -> None:
+        """Evict each task if its next attempt, or its whole gang, has somewhere to go. Otherwise it may finish where it is."""
+        spec = step.machine.spec_of(run)
+        is_gang_movable = bool(tasks) and spec.is_gang and can_restart_gang(step.machine, run)
+        for task in tasks:
+            if is_gang_movable or (not spec.is_gang and step.fits(spec, step.open_nodes(spec), without=task)):
+                step.end(task, f"node {task.node} is draining", is_evicted=True)
+            else:
+                step.recheck()
 
     def plan_run(self, step: Step, run: Run, earlier: Sequence[Run]) -> None:
         """End a run, or create the attempts that it lacks."""

@@ -72,7 +72,7 @@ class Step:
 
     def fits(self, spec: WorkloadSpec, nodes: Iterable[FleetNode], without: Task | None = None) -> bool:
         """Return whether a task would fit one of the nodes, if the task `without` had ended."""
-        room = Room(self.machine, without)
+        room = Room(self.machine, [without] if without else ())
         return any(not room.obstacle(spec, node) for node in nodes)
 
     def end(self, task: Task, reason: str, *, is_evicted: bool = False) -> None:
