@@ -82,3 +82,11 @@ def test_a_later_user_of_the_submitters_name_lends_nothing(lends):
     for user in "alice", "nightly$":
         principal = world.access.verify(user, b"pw", CLIENT)
         assert principal is None or not principal.allows(Operation.WRITE, ResourceType.FLEET, "bank")
+
+
+def test_replicas_are_replaced_when_another_user_lends_the_rights():
+    world = fleet.World()
+    for user in "alice", "bob":
+        world.do(Apply((fleet.service(may_submit=True),), user=user))
+        world.run(8)
+        assert [world.machine.revisions["api", task.revision].user for task in world.open()] == [user]

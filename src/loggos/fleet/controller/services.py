@@ -52,7 +52,9 @@ class Replicas:
         step = self._step
         revision = step.machine.revisions[step.workload.name, number]
         rescaled = replace(revision.spec, count=step.spec.count, autoscale=step.spec.autoscale)
-        return number == step.workload.revision or (rescaled == step.spec and not revision.has_failed)
+        current = step.machine.revisions[step.workload.name, step.workload.revision]
+        has_same_rights = not step.spec.borrows_rights or revision.user == current.user
+        return revision is current or (rescaled == step.spec and has_same_rights and not revision.has_failed)
 
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept for now: it may recover, and the rollout may fail.
