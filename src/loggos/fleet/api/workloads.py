@@ -20,7 +20,7 @@ from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.workload import default_proxy
 from loggos.fleet.handlers.revisions import declared_replicas
-from loggos.fleet.workloads import PROXY, QueueSpec, WorkloadSpec
+from loggos.fleet.workloads import PROXY, QueueSpec, SecretRef, WorkloadSpec
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.context import AgentContext
@@ -140,7 +140,10 @@ class WorkloadApi:
         proxy = self._context.machine.workloads.get(PROXY)
         if proxy is None or proxy.is_removed:
             return [default_proxy()]
-        return [self._context.machine.spec_of(proxy)] if proxy.is_stopped or proxy.failed == proxy.revision else []
+        if not proxy.is_stopped and proxy.failed != proxy.revision:
+            return []
+        spec = self._context.machine.spec_of(proxy)  # its certificate may have been renewed since
+        return [msgspec.structs.replace(spec, secrets=tuple(SecretRef(each.name) for each in spec.secrets))]
 
     def _predict(self, spec: WorkloadSpec, user: str) -> Applied:
         machine = self._context.machine
