@@ -22,6 +22,7 @@ secure_app = command_group("Secure a running cluster, and rotate its certificate
 
 ROTATION_TIMEOUT_S: Final = 120.0
 _FINGERPRINT_CHARS_SHOWN: Final = 12
+_OLD_TASKS: Final = "\nThat includes the fleet's tasks and proxies that started before {}: drain each node in turn first."
 
 
 @secure_app.command()
@@ -88,7 +89,7 @@ def enforce(
     if not yes:
         _show_status(api.call("security/status"))
         api.call("security/enforce", dry_run=True)
-        _confirm("\nThis shuts out all clients without TLS or a user, permanently.")
+        _confirm("\nThis shuts out all clients without TLS or a user, permanently." + _OLD_TASKS.format("their nodes had TLS"))
     api.call("security/enforce")
     print('Security is enforced. In each configuration, set security.mode = "enforced" and remove `insecure`.')
 
@@ -111,7 +112,7 @@ def rotate_ca(
     api = secured_admin_client(profile, console, secrets)
     if finish and not yes:
         api.call("security/finish-rotation", timeout_s=ROTATION_TIMEOUT_S, dry_run=True)
-        _confirm("Clients that do not trust the next CA will be unable to connect.")
+        _confirm("Clients that do not trust the next CA will be unable to connect." + _OLD_TASKS.format("the first step"))
     settings = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
     if profile is not None and secrets is None and api.profile is not None:
         _save(api.profile, settings["ca"], profile)
@@ -120,7 +121,7 @@ def rotate_ca(
     else:
         print("The cluster trusts two CAs. Run `loggos secure update-profile` for every profile, write the settings of other")
         print("clients again with `loggos client-config`, and restart the clients. Then run `loggos secure rotate-ca --finish`.")
-        print("Tasks of the fleet are clients too: before that, update each service, for example by changing a variable.")
+        print("The fleet's tasks and proxies are clients too: before that, restart them by draining each node in turn.")
 
 
 @secure_app.command("update-profile")

@@ -184,6 +184,8 @@ class ClusterSupervisor:
             notify(
                 "the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust"
             )
+            if options.fleet:
+                notify("whoever reaches their ports can run code on this machine, through the fleet: add --secure, or --no-fleet")
         self.options = options
         self.notify = notify
         self._run_node = node

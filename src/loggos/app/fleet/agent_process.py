@@ -7,6 +7,7 @@ forks. The simulator overrides everything in the section "the host".
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import sysconfig
@@ -26,10 +27,13 @@ from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.config import API
 from loggos.fleet.runner.interface import Runner
 from loggos.fleet.state_machine import FleetStateMachine
+from loggos.node.config import is_loopback
 from loggos.node.registrations.state_machine import Address
 
 if TYPE_CHECKING:
     from loggos.fleet.api.calls import Routes
+
+logger = logging.getLogger(__name__)
 
 SYSTEM_PATH: Final = ("/usr/local/bin", "/usr/bin", "/bin")
 _LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -116,6 +120,8 @@ class AgentProcess(NodeChild):
         """Serve the fleet's API, and return its address."""
         from loggos.fleet.api.server import FleetApiServer
 
+        if not self.security.access.is_enforced and not is_loopback(self.config.host):
+            logger.warning("whoever reaches this node's peer port can run code on the fleet: secure the cluster, or drop [fleet]")
         api = FleetApiServer(agent, routes, self.private_directory)
         self.shutdown.callback(api.close)
         return await api.listen(self.section.port)
