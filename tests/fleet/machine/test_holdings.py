@@ -13,7 +13,7 @@ def test_the_totals_follow_ended_tasks_and_a_restore():
     world.do(Apply((), (QueueSpec("team", 1, limit=(("cpu_milli", 500),)), QueueSpec("night", 1, parent="team"))))
     spec = service(resources=Resources(300, 10, 10, gpus=1), port=8080, queue="night")
 
-    def obstacles(without=None):
+    def obstacles(without=()):
         room = Room(machine, without)
         wanted = [(service(port=8080), None), (service(cpu=300, queue="team"), None), (service(cpu=800), None), (spec, (0,))]
         return [bool(room.obstacle(one, machine.nodes[1], devices)) for one, devices in wanted]
@@ -22,7 +22,7 @@ def test_the_totals_follow_ended_tasks_and_a_restore():
     world.control()
     (task,) = world.open()
     world.do(Place(1, machine.nodes[1].epoch, (Assignment(task.id, task.term, 1, machine.nodes[1].epoch, "", (0,)),)))
-    assert all(obstacles()) and not any(obstacles(without=machine.tasks[task.id]))
+    assert all(obstacles()) and not any(obstacles(without=[machine.tasks[task.id]]))
     snapshot = list(machine.snapshot())
     world.do(Stop("api"))
     world.run(10)
