@@ -9,6 +9,7 @@ from loggos.fleet.agent.context import AgentUnreachableError
 from loggos.fleet.api.calls import Call
 from loggos.fleet.api.logs import ENDED_OUTPUT_WAIT_MS, LogApi, ReadLogs
 from loggos.fleet.table_rows import Cause, Run, RunState
+from loggos.fleet.workloads import SecretRef
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, ended, rows
 from tests.fleet.api.test_lent_rights import call, submitter
 from tests.fleet.machine.world import World, service
@@ -38,3 +39,10 @@ def test_the_output_of_a_task_that_has_just_exited_outlasts_a_restart_of_its_age
     known = rows(ended(cause, run=1), spec=BATCH, runs=(Run(1, "api", 1, state=RunState.SUCCEEDED),))
     logs = asyncio.run(api._read(Call(submitter("alice"), CLIENT), known, ReadLogs("api")))
     assert logs.is_finished == is_finished and "node 1 does not respond" in logs.cursor.notes[0]
+    assert ("is missing" in logs.cursor.notes[0]) == is_finished
+
+
+@pytest.mark.parametrize(("fields", "key"), [({"queue": "q"}, "queue"), ({"secrets": (SecretRef("db"),)}, "secrets")])
+def test_an_unknown_queue_or_secret_is_refused_with_its_key(fields, key):
+    (refusal,) = call(World(), submitter("alice"), "fleet.apply", specs=(service(**fields),)).refusals
+    assert (refusal.name, refusal.key) == ("api", key) and refusal.reason.startswith("there is no ")

@@ -42,7 +42,7 @@ def test_what_cannot_run_says_why(loggos):
     assert "time limit" in loggos("run", "--timeout", "100ms", "--", "sleep", "600", code=124).err
     assert "--memory: no node can hold" in loggos("run", "--memory", "15TiB", "--", "true", code=2).err
     assert "--cpu: 'lots' is not" in loggos("run", "--cpu", "lots", "--", "true", code=2).err
-    assert "no queue 'absent'" in loggos("run", "--queue", "absent", "--", "true", code=1).err
+    assert "--queue: there is no queue 'absent'" in loggos("run", "--queue", "absent", "--", "true", code=2).err
 
 
 @pytest.mark.full

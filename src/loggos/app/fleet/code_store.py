@@ -27,7 +27,9 @@ from typing import IO, TYPE_CHECKING, Final, TypeVar
 
 from loggos.base.errors import InputError, LoggosError
 from loggos.base.users import process_user
+from loggos.files.context import WEBHDFS
 from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.commands import AGENT
 from loggos.fleet.runner.layout import Layout
 
 if TYPE_CHECKING:
@@ -195,6 +197,12 @@ class CodeStore:
         specs = [revision.spec for revision in self._agent.machine.revisions]
         return {spec.code.archive for spec in specs if spec.code} | {spec.image.sha256 for spec in specs if spec.image}
 
+    def _has_files(self) -> bool:
+        """Return whether any node that has an agent serves Loggos files. Only those are asked for archives."""
+        registrations = list(self._agent.members.registrations)
+        agents = {each.node for each in registrations if each.kind == AGENT}
+        return any(address.protocol == WEBHDFS for each in registrations if each.node in agents for address in each.addresses)
+
     async def _keep_sweeping(self) -> None:
         agent = self._agent
         while True:
@@ -204,7 +212,7 @@ class CodeStore:
             needed = self._needed()
             try:
                 await agent.env.loop.run_in_executor(self._threads, sweep_downloads, self._downloads, needed, time.time())
-                if agent.is_scheduler and "files" in agent.config.services:
+                if agent.is_scheduler and self._has_files():
                     await self.in_thread(partial(StoredArchives.sweep, needed=needed, now_ms=agent.env.clock.wall_ms()))
             except (OSError, LoggosError) as error:
                 logger.warning("unused code was not removed, and will be tried again in an hour: %s", error)

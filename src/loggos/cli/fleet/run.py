@@ -167,7 +167,8 @@ def submit(api: FleetClient, spec: WorkloadSpec, *, is_dry_run: bool = False) ->
     except OutcomeUnknown:
         result = api.call("fleet.apply", retry_s=OUTAGE_S, specs=[spec], is_dry_run=is_dry_run)
     for refusal in msgspec.convert(result, Submission).refusals:
-        raise InputError(f"--{refusal.key}: {refusal.reason}")
+        option = "secret" if refusal.key == "secrets" else refusal.key
+        raise InputError(f"--{option}: {refusal.reason}")
 
 
 def follow_run(api: FleetClient, name: str, number: int = 0, *, as_json: bool = False, needs_output: bool = False) -> int:

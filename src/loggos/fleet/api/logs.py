@@ -106,13 +106,14 @@ class LogApi:
                     output.append(Output(task.id, task.number, stream, chunk.data, chunk.offset - max(offset, 0), remaining))
             if pair:
                 offsets[task.id] = (pair[0].offset + len(pair[0].data), pair[1].offset + len(pair[1].data))
-            elif task.node:
-                notes.append(f"node {task.node} does not respond, so the output of its tasks is missing")
-            elif task.state is TaskState.PENDING and task.reason:
-                notes.append(f"pending. {task.reason}")
             is_read = all(not each.data or each.offset + len(each.data) >= each.end for each in pair)
             if task.state is TaskState.ENDED and is_read and (pair or not self._has_just_exited(task)):
                 del offsets[task.id]
+            if task.node and not pair:
+                fate = "cannot be read at the moment" if task.id in offsets else "is missing"
+                notes.append(f"node {task.node} does not respond, so the output of its tasks {fate}")
+            elif task.state is TaskState.PENDING and task.reason:
+                notes.append(f"pending. {task.reason}")
         newest = max([task.id for task in rows.tasks], default=0)
         cursor = LogCursor(offsets, newest, tuple(dict.fromkeys(notes))[:NOTES_MAX])
         has_several = not arguments.task and (rows.is_service or rows.spec.count > 1)

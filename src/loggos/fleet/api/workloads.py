@@ -20,6 +20,7 @@ from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.workload import default_proxy
 from loggos.fleet.handlers.revisions import declared_replicas
+from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.workloads import PROXY, QueueSpec, SecretRef, WorkloadSpec
 
 if TYPE_CHECKING:
@@ -125,7 +126,13 @@ class WorkloadApi:
                 refusals.append(Refusal(spec.name, "cron", problem))
         if refusals:
             return Submission(refusals=tuple(refusals))
-        applied = [self._predict(spec, command.user) for spec in machine.checked_specs(command)]
+        try:
+            applied = [self._predict(spec, command.user) for spec in machine.checked_specs(command)]
+        except RejectedKeyError as error:
+            if all(spec.name != error.workload for spec in specs):  # the proxy that was added
+                raise
+            key = "" if (error.workload, error.key) == (PROXY, "secrets") else error.key  # its keys are certificate and key
+            return Submission(refusals=(Refusal(error.workload, key, error.reason),))
         if not arguments.is_dry_run:
             await commit(self._context, command)
             self._audit(call, "apply", workloads=[each.name for each in applied], queues=[each.name for each in command.queues])

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.bounds import COUNT_MAX, GPUS_MAX
+from loggos.fleet.bounds import COMMAND_ROWS_MAX, COUNT_MAX, GPUS_MAX, LEASE_MS_MIN
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_memory, parse_name, parse_word
@@ -68,9 +68,8 @@ def read_service(name: str, section: Section) -> WorkloadSpec:
     if autoscale is not None and autoscale.signal is Signal.REQUESTS and not routes:
         raise section.error("autoscale", "the proxy counts the requests, and the service has no route: add route, or use cpu")
     return replace(
-        _read_shared(name, Kind.SERVICE, section),
+        _read_shared(name, Kind.SERVICE, section, is_exclusive=is_singleton),
         count=autoscale.replicas_min if autoscale else replicas,
-        is_exclusive=is_singleton,
         is_on_every_node=is_on_every_node,
         autoscale=autoscale,
         port=section.integer("port", 1, 65_535, 0),
@@ -91,11 +90,14 @@ def read_task(name: str, section: Section) -> WorkloadSpec:
         raise section.error("temporary", "contradicts cron, since a temporary task is dropped after its run: keep one of them")
     asks_for_any_port = isinstance(section.values.get("port"), bool)
     port = 0 if asks_for_any_port else section.integer("port", 1, 65_535, 0)
+    count = section.integer("count", 1, COUNT_MAX, 1)
+    is_gang = section.get("gang", parse_flag, False)
+    if is_gang and count > COMMAND_ROWS_MAX:
+        raise section.error("count", f"a gang can have at most {COMMAND_ROWS_MAX} tasks: lower count, or remove gang")
     return replace(
-        _read_shared(name, Kind.TASK, section),
-        count=section.integer("count", 1, COUNT_MAX, 1),
-        is_gang=section.get("gang", parse_flag, False),
-        is_exclusive=not section.get("overlap", parse_flag, not cron),
+        _read_shared(name, Kind.TASK, section, is_exclusive=not section.get("overlap", parse_flag, not cron)),
+        count=count,
+        is_gang=is_gang,
         cron=cron,
         zone=section.get("zone", values.parse_zone, ""),
         retries=section.integer("retries", 0, RETRIES_MAX, 0),
@@ -132,13 +134,17 @@ def _check_keys(section: Section, own: tuple[str, ...], others: tuple[str, ...],
     section.check_keys((*own, *SHARED_KEYS))
 
 
-def _read_shared(name: str, kind: Kind, section: Section) -> WorkloadSpec:
+def _read_shared(name: str, kind: Kind, section: Section, *, is_exclusive: bool = False) -> WorkloadSpec:
+    timing = _read_timing(section)
+    if is_exclusive and timing.lease_ms < LEASE_MS_MIN:
+        raise section.error("lease", f"is too short to be renewed in time: use at least {LEASE_MS_MIN / 1_000:g}s")
     return WorkloadSpec(
         name=name,
         kind=kind,
+        is_exclusive=is_exclusive,
         command=section.get("command", values.parse_command, ()),
         resources=_read_resources(section),
-        timing=_read_timing(section),
+        timing=timing,
         environment=_read_environment(section),
         secrets=tuple(SecretRef(secret) for secret in sorted(section.each("secrets", parse_word))),
         roles=tuple(sorted(section.each("roles", parse_word))),

@@ -26,6 +26,16 @@ from loggos.fleet.validation import queue_problem, spec_problem
 from loggos.fleet.workloads import DEFAULT_QUEUE, Kind, QueueSpec, SecretRef, WorkloadSpec
 
 
+class RejectedKeyError(CommandRejectedError):
+    """A specification names something that is missing or taken. `key` is the key of a fleet file that is at fault."""
+
+    def __init__(self, workload: str, key: str, reason: str) -> None:
+        super().__init__(f"{workload}: {reason}")
+        self.workload = workload
+        self.key = key
+        self.reason = reason
+
+
 class WorkloadHandlers(RevisionSteps):
     """These handlers change no task. The controller does that, in steps of bounded size."""
 
@@ -71,7 +81,7 @@ class WorkloadHandlers(RevisionSteps):
             raise CommandRejectedError(problem)
         name = spec.name
         if spec.queue not in ("", DEFAULT_QUEUE) and spec.queue not in queues:
-            raise CommandRejectedError(f"{name}: there is no queue {clipped(spec.queue)!r}: define it in a fleet file")
+            raise RejectedKeyError(name, "queue", f"there is no queue {clipped(spec.queue)!r}: define it in a fleet file")
         if spec.parent and not self.active_runs_of(spec.parent):
             parent = given.get(spec.parent)
             if parent is None or parent.kind is not Kind.TASK or parent.cron:
@@ -89,7 +99,7 @@ class WorkloadHandlers(RevisionSteps):
             if (secret.name, secret.version) not in self.secrets:
                 version = f"version {secret.version} of the " if secret.version else ""
                 missing = f"there is no {version}secret {clipped(secret.name)!r}"
-                raise CommandRejectedError(f"{spec.name}: {missing}: set it with `loggos secret set`")
+                raise RejectedKeyError(spec.name, "secrets", f"{missing}: set it with `loggos secret set`")
         return replace(spec, secrets=secrets)
 
     def _check_routes(self, specs: Sequence[WorkloadSpec]) -> None:
@@ -109,7 +119,7 @@ class WorkloadHandlers(RevisionSteps):
             for route in spec.routes:
                 if (owner := owners.setdefault(route.lower(), spec.name)) != spec.name:
                     advice = f"stop {owner}, or apply it without the route in the same file"
-                    raise CommandRejectedError(f"{spec.name}: the route {route} belongs to the service {owner}: {advice}")
+                    raise RejectedKeyError(spec.name, "route", f"the route {route} belongs to the service {owner}: {advice}")
 
     def needs_revision(self, old: Workload, spec: WorkloadSpec, user: str) -> bool:
         """Return whether `user` adds a revision by applying `spec` to an existing workload.
