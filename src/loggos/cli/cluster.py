@@ -35,7 +35,9 @@ def up(
         list[str] | None, Option(metavar="NETWORK", help="Accept the WebHDFS user.name of clients in this network; repeatable")
     ] = None,
     secure: Annotated[bool, Option(help="Require TLS and a user, and write the administrator's profile into DIR")] = False,
-    fleet: Annotated[bool, Option(help="Run services and tasks; they end with this command")] = True,
+    fleet: Annotated[
+        bool | None, Option(help="Run services and tasks until this command ends [default: unless --advertise lacks --secure]")
+    ] = None,
     sample_interval: Annotated[str, choice_option(SAMPLE_INTERVALS, "Time between two samples of the history")] = "10s",
     as_json: JsonOption = False,
 ) -> None:
@@ -61,7 +63,7 @@ def up(
         advertise=advertise,
         trust=tuple(trust or ()),
         secure=secure,
-        fleet=fleet,
+        fleet=(secure or not advertise) if fleet is None else fleet,  # whoever reaches an open peer port could run code
         sample_s=int(sample_interval.removesuffix("s")),
     )
 

@@ -185,7 +185,9 @@ class ClusterSupervisor:
                 "the nodes listen on all addresses of this machine, without TLS and authentication: use a network that you trust"
             )
             if options.fleet:
-                notify("whoever reaches their ports can run code on this machine, through the fleet: add --secure, or --no-fleet")
+                notify(
+                    "whoever reaches their ports can run code on this machine, through the fleet: add --secure, or drop --fleet"
+                )
         self.options = options
         self.notify = notify
         self._run_node = node

@@ -1,0 +1,25 @@
+"""When `loggos up` runs the fleet."""
+
+import pytest
+import typer
+
+from loggos.cli import cluster
+
+
+@pytest.mark.parametrize(
+    ("flags", "has_fleet"),
+    [
+        ({}, True),
+        ({"fleet": False}, False),
+        ({"advertise": "a.example"}, False),
+        ({"advertise": "a.example", "fleet": True}, True),
+        ({"advertise": "a.example", "secure": True}, True),
+    ],
+)
+def test_a_cluster_that_is_open_to_the_network_runs_code_only_on_request(monkeypatch, flags, has_fleet):
+    """Whoever reached an agent with the default settings could run scripts on it (consul#3087)."""
+    started = []
+    monkeypatch.setattr("loggos.cli.up.up", lambda options, *_: started.append(options))
+    with pytest.raises(typer.Exit):
+        cluster.up(**flags)
+    assert started[0].fleet is has_fleet
