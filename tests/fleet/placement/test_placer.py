@@ -94,6 +94,26 @@ def test_rounds_run_only_on_the_scheduler_with_pending_tasks_after_a_change_or_a
     asyncio.run(main())
 
 
+def test_a_reservation_ends_after_its_hour_although_the_log_is_idle():
+    """The log's clock stands still between entries, except on the leader."""
+
+    async def main():
+        world = ScheduledWorld(1)
+        world.apply(batch("endless", "serve"), ticks=3)
+        world.apply(batch("large", "serve", cpu=1_000), ticks=3)
+        world.apply(batch("small", "serve"), ticks=3)
+        context = Context(world)
+        Placer(context)
+        await context.step()
+        await context.step(3_500)
+        assert not world.machine.tasks_in(TaskState.PLACED)
+        await context.step(100)
+        assert [task.workload for task in world.machine.tasks_in(TaskState.PLACED)] == ["small"]
+        context.task.cancel()
+
+    asyncio.run(main())
+
+
 def test_a_node_takes_no_more_tasks_than_its_limit():
     world = ScheduledWorld(1)
     world.join(1, NodeOffer("host", 100_000, 100_000))

@@ -36,6 +36,7 @@ class Placer:
         self._decided_on: object = None  # the inputs of the last round
         self._retry_at: float | None = None  # when to run a round even if the inputs are the same
         self._retry_s = RETRY_S
+        self._seen = (context.log.cluster_ms, context.env.clock.monotonic())  # the log's clock, and when it was first read so
         self.rounds = 0
         context.env.spawner.spawn(self._run(), "fleet placer")
 
@@ -57,16 +58,24 @@ class Placer:
         machine = context.machine
         if not context.is_scheduler or not machine.tasks_by_state.count(TaskState.PENDING):
             return None
-        now_ms = context.log.cluster_ms
-        terms = [(task.id, task.term, has_run_long(task, now_ms)) for task in machine.tasks if task.state is not TaskState.ENDED]
+        now_ms = self._cluster_ms()
+        tasks = [task for task in machine.tasks if task.state is not TaskState.ENDED]
+        terms = [(task.id, task.term, task.run != 0 and has_run_long(task, now_ms)) for task in tasks]
         return context.epoch, list(machine.nodes), list(machine.queues), terms
+
+    def _cluster_ms(self) -> int:
+        """Return the cluster time. Except on the leader the log knows only that of its last entry, so the time since is added."""
+        logged_ms, now_s = self._context.log.cluster_ms, self._context.env.clock.monotonic()
+        if logged_ms != self._seen[0]:
+            self._seen = (logged_ms, now_s)
+        return logged_ms + int(1000 * (now_s - self._seen[1]))
 
     async def _round(self) -> None:
         context = self._context
         self.rounds += 1
         self._retry_at = None
         try:
-            commands = decide(Tables.of(context.machine), context.log.cluster_ms, context.config.id, context.epoch)
+            commands = decide(Tables.of(context.machine), self._cluster_ms(), context.config.id, context.epoch)
         except InputError as error:  # the agent must continue, so that the workload or the node can be corrected
             logger.error("cannot place tasks: %s", error)
             return
