@@ -204,6 +204,14 @@ async def test_traffic_is_counted_once_across_restarts_and_changes_of_agent(agen
 
 
 @with_agent
+async def test_reports_cannot_add_up_to_more_than_a_sample_can_hold(agent):
+    for watcher in "abcde":
+        for sequence, count in (1, 0), (2, 1 << 62):
+            await agent.watch(watcher, sequence=sequence, traffic={"api": Traffic(latency={80: count})})
+    assert agent.endpoints.traffic() == {"api": Traffic()}
+
+
+@with_agent
 async def test_a_user_who_may_not_scale_a_service_cannot_report_its_traffic(agent):
     for user, counted in ("guest", {}), ("proxy$", {"api": Traffic(7)}):
         for requests in 0, 7:

@@ -38,6 +38,7 @@ IDLE_S: Final = 60.0
 WATCHERS_MAX: Final = 1_000  # each holds a connection, and costs a listing for each change
 HOLDING_MAX: Final = 10_000  # tasks in one report, which is more than a fleet has
 BUCKET_MAX: Final = 400  # of latencies; it stands for decades
+ADDED_MAX: Final = 1 << 30  # requests in one bucket between two calls; sums of more could overflow the 64 bits of the history
 _LISTED: Final = (TaskState.RUNNING, TaskState.DRAINING, TaskState.STOPPING)
 
 
@@ -133,8 +134,10 @@ class Endpoints:
         workloads = self._context.machine.workloads
         totals = {name: total for name, total in self._traffic.items() if name in workloads}
         for name, traffic in reported.items():
-            if name in workloads and all(0 <= bucket <= BUCKET_MAX for bucket in traffic.latency):
-                totals[name] = totals.get(name, Traffic()).plus(traffic.since(earlier.get(name, Traffic())))
+            added = traffic.since(earlier.get(name, Traffic()))
+            is_plausible = max(added.latency.values(), default=0) <= ADDED_MAX
+            if name in workloads and is_plausible and all(0 <= bucket <= BUCKET_MAX for bucket in traffic.latency):
+                totals[name] = totals.get(name, Traffic()).plus(added)
         self._traffic = totals
 
     def _forget_vanished(self) -> None:
