@@ -28,11 +28,12 @@ DOWN_AFTER_MS: Final = 300_000  # the default window
 
 
 class Measurements(NamedTuple):
-    """The latest samples by node, the nodes whose agents are live, and those whose data processes are."""
+    """The latest samples by node, the nodes with live agents, those with live data processes, and why samples are missing."""
 
     samples: Mapping[int, Sample]
     live_agents: Collection[int]
     live_brokers: Collection[int]
+    missing: Mapping[int, str]
 
 
 class Demand(NamedTuple):
@@ -42,24 +43,55 @@ class Demand(NamedTuple):
     is_lower_bound: bool = False
 
 
-def demand_of(name: str, rule: Autoscale, tasks: Sequence[Task], measured: Measurements) -> Demand | None:
-    """Return a service's demand, or None if a node's part of it is missing."""
-    samples = measured.samples
+class Unknown(NamedTuple):
+    """Why a service's demand is unknown, in words that can follow "because", and what to do about it."""
+
+    reason: str
+    advice: str = ""
+
+
+def demand_of(name: str, rule: Autoscale, tasks: Sequence[Task], measured: Measurements) -> Demand | Unknown:
+    """Return a service's demand, or why it is unknown."""
     if rule.signal is Signal.CPU:
-        running = [task for task in tasks if task.state is TaskState.RUNNING]
-        serving = [task for task in running if task.is_ready]
-        if any(task.node not in samples for task in serving):
-            return None
-        cores = [one for task in serving if (one := samples[task.node].serving_cpu.get(task.id)) is not None]
-        return Demand(1000 * sum(cores), len(cores) < len(running)) if cores else None
-    if rule.signal is Signal.REQUESTS:
-        key = Key("service", name, "in_flight")
-        is_complete = all(node in samples for node in measured.live_agents)
-    else:
-        key = Key("group", rule.group, "lag")
-        is_complete = all(node in samples and samples[node].has_lag for node in measured.live_brokers)
-    shares = [sample.values[key] for sample in samples.values() if key in sample.values]
-    return Demand(sum(shares)) if shares and is_complete else None
+        return _cpu_demand(tasks, measured)
+    is_lag = rule.signal is Signal.LAG
+    if unknown := _missing_sample(measured.live_brokers if is_lag else measured.live_agents, measured):
+        return unknown
+    if is_lag and (node := min((one for one in measured.live_brokers if not measured.samples[one].has_lag), default=0)):
+        reason = f"node {node} cannot tell the lag: a partition is offline, or its data process does not report"
+        return Unknown(reason, "See `loggos status`.")
+    key = Key("group", rule.group, "lag") if is_lag else Key("service", name, "in_flight")
+    if shares := [sample.values[key] for sample in measured.samples.values() if key in sample.values]:
+        return Demand(sum(shares))
+    if is_lag:
+        return Unknown(f"the group {rule.group} has no committed offset", "Check `group`, and that the consumers commit.")
+    return Unknown("no proxy reports its requests", "Check its `route`, and see `loggos fleet why proxy`.")
+
+
+def _cpu_demand(tasks: Sequence[Task], measured: Measurements) -> Demand | Unknown:
+    running = [task for task in tasks if task.state is TaskState.RUNNING]
+    serving = [task for task in running if task.is_ready]
+    if not serving:
+        return Unknown("no replica is ready", "If they are overloaded, add some with `loggos fleet scale`.")
+    if unknown := _missing_sample([task.node for task in serving], measured):
+        return unknown
+    cores = [one for task in serving if (one := measured.samples[task.node].serving_cpu.get(task.id)) is not None]
+    if not cores:
+        return Unknown("no replica has been ready and measured for a whole sampling interval")
+    return Demand(1000 * sum(cores), len(cores) < len(running))
+
+
+def _missing_sample(nodes: Collection[int], measured: Measurements) -> Unknown | None:
+    node = min((one for one in nodes if one not in measured.samples), default=0)
+    if not node:
+        return None
+    why = measured.missing.get(node, "it runs no agent, which takes a [fleet] section in its configuration")
+    return Unknown(f"the measurements of node {node} are missing: {why}")
+
+
+def is_rolling(workload: Workload) -> bool:
+    """Return whether replicas of two revisions may be running, which together look like demand."""
+    return workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
 
 
 class ScalingWindow:
@@ -72,7 +104,7 @@ class ScalingWindow:
     def decide(self, workload: Workload, rule: Autoscale, demand: Demand | None, now_s: float) -> Scale | None:
         """Record the demand at `now_s`, and return the command that changes the count, if it should change."""
         replicas = workload.replicas
-        is_blind = demand is None or workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
+        is_blind = demand is None or is_rolling(workload)
         may_be_higher = is_blind or (demand is not None and demand.is_lower_bound)
         if may_be_higher or self._expected is None or replicas > self._expected:  # the last: a user has scaled it up
             self._note(now_s, replicas)

@@ -13,6 +13,10 @@ from loggos.fleet.workloads import Autoscale, Signal
 CPU = Autoscale(Signal.CPU, 500, 1, 10)
 
 
+def measured(samples, agents, brokers):
+    return Measurements(samples, agents, brokers, {})
+
+
 class Service:
     """A service that is checked every 10 s."""
 
@@ -27,8 +31,8 @@ class Service:
         counts = []
         for demand in demands:
             self.now_s += 10
-            measured = None if demand is None else Demand(demand, is_lower_bound)
-            if command := self.window.decide(self.workload, CPU, measured, self.now_s):
+            known = None if demand is None else Demand(demand, is_lower_bound)
+            if command := self.window.decide(self.workload, CPU, known, self.now_s):
                 self.commands.append(command)
                 self.workload = replace(self.workload, replicas=command.replicas)
             counts.append(self.workload.replicas)
@@ -93,11 +97,11 @@ def test_the_demand_is_a_total_and_needs_every_serving_replica():
     """An average per replica falls when idle replicas are added, and hides what the others bear (ray#18925)."""
     tasks = [Task(task, "api", 1, 1, TaskState.RUNNING, node=task, is_ready=task < 3) for task in (1, 2, 3)]
     samples = {1: Sample({}, serving_cpu={1: 0.75}), 2: Sample({}, serving_cpu={2: 0.25})}
-    assert demand_of("api", CPU, tasks[:2], Measurements(samples, [1, 2, 3], [])) == Demand(1_000)
-    assert demand_of("api", CPU, tasks, Measurements(samples, [1, 2, 3], [])) == Demand(1_000, True)
-    assert demand_of("api", CPU, tasks[:2], Measurements({1: samples[1], 2: Sample({})}, [1, 2], [])) == Demand(750, True)
-    assert demand_of("api", CPU, tasks, Measurements({1: samples[1]}, [1], [])) is None
-    assert demand_of("api", CPU, tasks[2:], Measurements(samples, [1, 2], [])) is None
+    assert demand_of("api", CPU, tasks[:2], measured(samples, [1, 2, 3], [])) == Demand(1_000)
+    assert demand_of("api", CPU, tasks, measured(samples, [1, 2, 3], [])) == Demand(1_000, True)
+    assert demand_of("api", CPU, tasks[:2], measured({1: samples[1], 2: Sample({})}, [1, 2], [])) == Demand(750, True)
+    assert "node 2 are missing" in demand_of("api", CPU, tasks, measured({1: samples[1]}, [1], [])).reason
+    assert "no replica is ready" in demand_of("api", CPU, tasks[2:], measured(samples, [1, 2], [])).reason
 
 
 def test_requests_and_lag_need_every_live_node():
@@ -105,8 +109,10 @@ def test_requests_and_lag_need_every_live_node():
     samples = {1: Sample(values, has_lag=True), 2: Sample(values, has_lag=True), 3: Sample({})}
     requests = Autoscale(Signal.REQUESTS, 1, 1, 9)
     lag = Autoscale(Signal.LAG, 1, 1, 9, "workers")
-    assert demand_of("api", requests, [], Measurements(samples, [1, 2, 3], [])) == Demand(5)
-    assert demand_of("api", requests, [], Measurements(samples, [1, 2, 3, 4], [])) is None
-    assert demand_of("unrouted", requests, [], Measurements(samples, [1, 2, 3], [])) is None
-    assert demand_of("api", lag, [], Measurements(samples, [], [1, 2])) == Demand(200)
-    assert demand_of("api", lag, [], Measurements(samples, [], [1, 2, 3])) is None
+    assert demand_of("api", requests, [], measured(samples, [1, 2, 3], [])) == Demand(5)
+    assert "node 4 are missing" in demand_of("api", requests, [], measured(samples, [1, 2, 3, 4], [])).reason
+    assert "no proxy" in demand_of("unrouted", requests, [], measured(samples, [1, 2, 3], [])).reason
+    assert demand_of("api", lag, [], measured(samples, [], [1, 2])) == Demand(200)
+    assert "node 3 cannot tell" in demand_of("api", lag, [], measured(samples, [], [1, 2, 3])).reason
+    assert "no committed offset" in demand_of("api", replace(lag, group="typo"), [], measured(samples, [], [1, 2])).reason
+    assert "runs no agent" in demand_of("api", lag, [], measured(samples, [], [1, 4])).reason

@@ -1,11 +1,15 @@
-"""The scheduling agent's loop that scales services by the nodes' samples. autoscaling.py makes the decisions."""
+"""The scheduling agent's loop that scales services by the nodes' samples. autoscaling.py makes the decisions.
+
+Why it holds a count is kept only in memory, since that may change with each sample. Other agents ask for it.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.autoscaling import Measurements, ScalingWindow, demand_of
+from loggos.fleet.agent.holds import HOLDS, Hold
+from loggos.fleet.autoscaling import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
 from loggos.fleet.history.recorder import latest_samples, sleep_until_sample
 from loggos.fleet.table_rows import Workload
 from loggos.fleet.workloads import Autoscale
@@ -16,6 +20,7 @@ if TYPE_CHECKING:
 
 SETTLE_S: Final = 0.25  # from the time of a sample until all nodes have taken it
 GAP_S: Final = 20.0  # by which a check may be late; after a longer pause the windows have a hole, and start again
+LASTING_S: Final = 60.0  # without a known demand; a start or a restart takes less
 DATA: Final = "data"  # the kind of a data process's registration
 
 
@@ -26,6 +31,8 @@ class Autoscaler:
         self._context = context
         self._windows: dict[tuple[str, int], ScalingWindow] = {}  # by service and revision
         self._checked_s = 0.0
+        self._unknown: dict[str, tuple[float, Unknown]] = {}  # by service: since when its demand is unknown, and why at present
+        context.answer(HOLDS, str, self._answer_holds)
         context.env.spawner.spawn(self._run(), "autoscaler")
 
     async def _run(self) -> None:
@@ -36,6 +43,15 @@ class Autoscaler:
                 await self._check()
             else:
                 self._windows.clear()
+                self._unknown.clear()
+
+    async def _answer_holds(self, name: str) -> dict[str, Hold]:
+        """Return the hold of the named service, or with "" those of all."""
+        return {
+            service: Hold(*unknown, is_lasting=self._checked_s - since_s >= LASTING_S)
+            for service, (since_s, unknown) in self._unknown.items()
+            if name in ("", service)
+        }
 
     def _services(self) -> list[tuple[Workload, Autoscale]]:
         machine = self._context.machine
@@ -45,19 +61,25 @@ class Autoscaler:
 
     async def _check(self) -> None:
         context = self._context
-        samples, _ = await latest_samples(context)
+        samples, missing = await latest_samples(context)
         agents = [row.node for row in context.machine.nodes if row.is_live]
         brokers = [one.node for one in context.members.registrations if one.kind == DATA and one.state is RegistrationState.LIVE]
-        measured = Measurements(samples, agents, brokers)
+        measured = Measurements(samples, agents, brokers, missing)
         now_s = context.env.clock.monotonic()
         earlier = self._windows if now_s - self._checked_s < context.section.sample_s + GAP_S else {}
         self._checked_s = now_s
         self._windows = {}
+        unknown_since_s = {name: since_s for name, (since_s, _) in self._unknown.items()}
+        self._unknown = {}
         commands = []
         for workload, rule in self._services():
             key = (workload.name, workload.revision)
             window = self._windows[key] = earlier.get(key) or ScalingWindow()
             demand = demand_of(workload.name, rule, context.machine.open_tasks_of(workload.name), measured)
-            if command := window.decide(workload, rule, demand, now_s):
+            if is_rolling(workload):
+                self._unknown[workload.name] = now_s, Unknown("a rollout is in progress")
+            elif isinstance(demand, Unknown):
+                self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), demand
+            if command := window.decide(workload, rule, demand if isinstance(demand, Demand) else None, now_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected

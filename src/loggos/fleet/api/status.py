@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from loggos.base.addresses import join_address
+from loggos.fleet.agent.holds import Hold
 from loggos.fleet.api.diagnosis import NOT_FOUND, describe_exit, diagnose
-from loggos.fleet.api.views import ChangeView, Details, RevisionView, RunView, Status, TaskView
+from loggos.fleet.api.views import ChangeView, Details, Finding, RevisionView, RunView, Status, TaskView
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.table_rows import Cause, RolloutState, Run, RunState, Task, TaskState
 
@@ -37,6 +40,15 @@ def status_of(rows: WorkloadRows, wall_ms: int) -> Status:
         failed_revision=workload.failed if workload.rollout in (RolloutState.REVERTING, RolloutState.FAILED) else 0,
         findings=diagnose(rows, wall_ms),
     )
+
+
+def with_hold(status: Status, hold: Hold | None) -> Status:
+    """Return a status that also says why the autoscaler holds the count. Beside another problem, that is only a consequence."""
+    if hold is None:
+        return status
+    is_problem = hold.is_lasting and status.cause is None
+    finding = Finding("not_scaling", f"The autoscaler holds the count, because {hold.reason}.", hold.advice, is_problem)
+    return replace(status, findings=(finding, *status.findings) if is_problem else (*status.findings, finding))
 
 
 def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:

@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
+from loggos.fleet.agent.holds import holds_of
 from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.admission import impossible_resources, require_rights, require_rights_to_run, with_inherited_roles
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes, WaitMs
 from loggos.fleet.api.proposals import commit
 from loggos.fleet.api.rights import allows, require
-from loggos.fleet.api.status import details_of, status_of
+from loggos.fleet.api.status import details_of, status_of, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, Refusal, Submission
 from loggos.fleet.api.workload_rows import find_rows, rows_of
 from loggos.fleet.bounds import APPLY_SPECS_MAX
@@ -94,7 +95,10 @@ class WorkloadApi:
                 break
             await self._context.changed(deadline_s - loop.time())
             await asyncio.sleep(WATCH_PAUSE_S)
-        return listing
+        if arguments.wait_ms:  # a long poll follows only the tables
+            return listing
+        holds = await holds_of(self._context, [each.name for each in listing.workloads])
+        return msgspec.structs.replace(listing, workloads=tuple(with_hold(one, holds.get(one.name)) for one in listing.workloads))
 
     def _listing(self, call: Call, names: frozenset[str]) -> Listing:
         machine, wall_ms = self._context.machine, self._context.env.clock.wall_ms()
@@ -106,8 +110,12 @@ class WorkloadApi:
     async def _show(self, call: Call, arguments: Named) -> Details:
         rows = find_rows(self._context.machine, call, arguments.name)
         wall_ms = self._context.env.clock.wall_ms()
-        due_ms = next_due(rows.spec.cron, rows.spec.zone, wall_ms) if rows.spec.cron and not rows.workload.is_stopped else 0
-        return details_of(rows, wall_ms, next_due_wall_ms=due_ms or 0, is_current=call.is_current)
+        cron, zone = rows.spec.cron, rows.spec.zone
+        is_scheduled = cron and not rows.workload.is_stopped and not check_cron(cron, zone)  # this node may lack the zone
+        due_ms = next_due(cron, zone, wall_ms) if is_scheduled else 0
+        details = details_of(rows, wall_ms, next_due_wall_ms=due_ms or 0, is_current=call.is_current)
+        holds = await holds_of(self._context, [rows.name])
+        return msgspec.structs.replace(details, status=with_hold(details.status, holds.get(rows.name)))
 
     # --- submitting ----------------------------------------------------------------------------------------------------------
 
