@@ -234,8 +234,9 @@ def test_a_pool_follows_scaling_and_updates_and_holds_up_a_drain(fleet):
     try:
         old = fleet.ready("pooled")
         with loggos.connect(fleet.hosts) as cluster, Pool(cluster.service("pooled")) as pool:
+            wait_for(pool.endpoints, "the first replica")  # An agent serves listings without catching up first.
             with pool.lease() as held:
-                assert cluster.service("pooled").addresses() == [held.name]
+                assert wait_for(cluster.service("pooled").addresses) == [held.name]
                 fleet.apply(web("pooled", "two", 1))
                 wait_for(lambda: pool.endpoints() != (held,), "the update")
                 fleet.call("fleet.scale", name="pooled", replicas=2)

@@ -46,7 +46,7 @@ class Customers:
 
     def settle(self) -> None:
         """Wait until the orders that have been placed so far are in `orders`."""
-        wait(list(self._placed), TOUR_WAIT_S)
+        wait([each for each in self._placed if not each.cancelled()], TOUR_WAIT_S)  # `wait` would not count those as done
 
     def stop(self) -> None:
         """Place no further order. Those that are under way end at the latest when the proxy does."""

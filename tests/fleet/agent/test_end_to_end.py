@@ -85,7 +85,8 @@ def test_a_task_sees_its_own_variables_and_nothing_else_of_the_node(fleet, tmp_p
 
 def test_status_shows_each_agent_and_how_its_runner_enforces_limits(fleet):
     def agents():
-        found = [node["services"]["fleet"] for node in json.loads(fleet.cli("status", "--json").stdout)["nodes"]]
+        done = fleet.cli("status", "--json", check=False)  # which fails during an election
+        found = [node["services"]["fleet"] for node in json.loads(done.stdout)["nodes"]] if done.returncode == 0 else []
         return found if all(agent["health"] == "ok" for agent in found) else None
 
     found = wait_for(agents)

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.cli.grants import make_grants
-from loggos.client.admin_api import AdminClient, AdminError, open_connection, post
+from loggos.client.admin_api import NOT_READY, AdminClient, AdminError, open_connection, post
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.workloads import Kind, QueueSpec, SecretRef
 from loggos.security.basic_auth import format_basic
@@ -44,8 +44,12 @@ def rights_of_routes(fleet):
 
 def status_of(fleet, route, credentials):
     profile = fleet.api.profile
-    with closing(open_connection(fleet.apis[0], profile and profile.ssl_context())) as connection:
-        return post(connection, route, INVALID, credentials, 90)[0]
+
+    def status():
+        with closing(open_connection(fleet.apis[0], profile and profile.ssl_context())) as connection:
+            return post(connection, route, INVALID, credentials, 90)[0]
+
+    return wait_for(lambda: (found := status()) != NOT_READY and found, "an agent that is in touch with a leader")
 
 
 # --- without users --------------------------------------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ from tests.fleet.running import RunningFleet, running_fleet, service, wait_for
 
 def run_task(fleet: RunningFleet, name: str, code: Code, script: str, count: int = 1) -> list[dict[str, Any]]:
     fleet.apply(service(name, "/bin/sh", "-ec", script, kind=Kind.TASK, code=code, count=count))
+    wait_for(lambda: fleet.call("fleet.show", name=name)["status"]["state"] in ("succeeded", "failed"), f"the run of {name}")
     return wait_for(lambda: tasks if len(tasks := fleet.tasks(name, "ended")) >= count else None, f"the end of {name}")
 
 

@@ -50,6 +50,11 @@ def scalings(fleet, name):
     return [change for change in fleet.call("fleet.show", name=name)["changes"] if change["user"] == "autoscaler"]
 
 
+def highest_lag(fleet, group):
+    table = fleet.cli("fleet", "history", f"group/{group}", "--since", "10m", "--csv").stdout
+    return max((float(row["max"]) for row in csv.DictReader(io.StringIO(table))), default=0)
+
+
 def test_a_lagging_group_scales_its_service_up_and_down_and_leaves_a_history(fleet):
     fleet.cli("topic", "create", "history-orders", "--partitions", "3")
     with fleet.cluster.connect() as cluster:
@@ -63,15 +68,12 @@ def test_a_lagging_group_scales_its_service_up_and_down_and_leaves_a_history(fle
     assert dict(scalings(fleet, "history-worker")[-1]["inputs"])["needed"] == "3"
     wait_for(lambda: current(fleet, "group", "history-workers", "lag") == 25, "the lag")
     wait_for(lambda: current(fleet, "service", "history-worker", "replicas") == 3, "three replicas")
-    top = fleet.cli("top").stdout
-    assert all(word in top for word in ("reserved cpu", "history-worker ", "history-orders", "history-workers", "files")), top
+    words = "reserved cpu", "history-worker ", "history-orders", "history-workers", "files"
+    wait_for(lambda: all(map(fleet.cli("top").stdout.__contains__, words)), f"{words} in `top`")  # A sample omits a slow source.
 
     fleet.cli("group", "reset", "history-workers", "--topic", "history-orders", "--to", "latest")
     fleet.ready("history-worker", 1)
-    rows = list(
-        csv.DictReader(io.StringIO(fleet.cli("fleet", "history", "group/history-workers", "--since", "5m", "--csv").stdout))
-    )
-    assert max(float(row["max"]) for row in rows) == 25
+    wait_for(lambda: highest_lag(fleet, "history-workers") == 25, "the lag in the history")
     disks = {"scope": "node", "metrics": ["disk_total"], "step_s": 300}
     wait_for(lambda: [one["name"] for one in fleet.call("history.query", **disks)["series"]] == ["1", "2", "3"], "all disks")
     fleet.stop("history-worker")

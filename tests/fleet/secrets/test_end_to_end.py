@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -49,8 +50,8 @@ def test_a_lost_tasks_writes_are_rejected(tmp_path, secure):
         released = threading.Event()
         assert cluster.kazoo.get_children("/lost/lock", watch=lambda _: released.set())
 
-        (agent,) = lock_holders(os.path.join(fleet.cluster.nodes[0]["data"], "agent"))
-        psutil.Process(agent).suspend()
+        (agent,) = map(psutil.Process, lock_holders(os.path.join(fleet.cluster.nodes[0]["data"], "agent")))
+        agent.suspend()
         assert released.wait(DEADLINE_S)  # long before its session's timeout
         (tmp_path / "go").touch()
 
@@ -62,7 +63,8 @@ def test_a_lost_tasks_writes_are_rejected(tmp_path, secure):
         records = cluster.topic("lost", str).read()
         assert [next(records).value, next(records).value] == ["before", "last"]
         records.close()
-        psutil.Process(agent).kill()
+        with suppress(psutil.NoSuchProcess):  # Its node kills it too, after PROCESS_HANG_MS.
+            agent.kill()
 
 
 @pytest.mark.full
@@ -80,9 +82,11 @@ def test_a_stopped_task_writes_until_it_has_ended_and_its_lock_ends_with_it(flee
 
 def test_a_secret_is_a_private_file_and_changing_it_updates_its_service(fleet, tmp_path):
     assert "anyone who can read" in fleet.cli("secret", "set", "mail", input="first\n").stderr
+    (tmp_path / "seen").touch()
     script = "cd $LOGGOS_SECRETS; echo $(stat -c %a mail) $(cat mail) >> $0/seen; exec sleep 600"
     fleet.apply(service("mailer", "sh", "-c", script, str(tmp_path), secrets=(SecretRef("mail"),), timing={"drain_ms": 1}))
     fleet.ready("mailer")
+    wait_for((tmp_path / "seen").read_text, "the first value")
     fleet.call("secret.set", name="mail", value=b"second")
     wait_for(lambda: (tmp_path / "seen").read_text() == "400 first\n400 second\n", "the update")
     listing = fleet.call("secret.list")["secrets"]

@@ -16,6 +16,8 @@ import fsspec
 import loggos
 
 directory, name, task = Path(sys.argv[1]), os.environ["LOGGOS_WORKLOAD"], os.environ["LOGGOS_TASK"]
+if any(directory.glob("before-*")):
+    sys.exit()  # The writes of a lost task's successor would be taken for those of the lost one.
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
 cluster = loggos.connect(timeout=40)
 topic, counter = cluster.topic(name, str), cluster.counter(f"/{name}/count")
