@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from loggos.app.services.base import NodeService, ServiceContext
+from loggos.fleet.commands import AGENT
 from loggos.node.registrations.failure_detector import FailureDetector
 from loggos.node.registrations.state_machine import Registration
 from loggos.node.replica import Replica
@@ -27,8 +28,9 @@ class MembersNodeService(NodeService):
         )
 
     def status(self) -> dict[str, Any]:
-        """Return the registered broker and block store processes, for the node's status."""
-        registrations = [describe_registration(registration) for registration in self._context.members.registrations]
+        """Return the registered processes for the node's status. Data processes come first, where released clients look."""
+        ordered = sorted(self._context.members.registrations, key=lambda registration: registration.kind == AGENT)
+        registrations = [describe_registration(registration) for registration in ordered]
         return {"parts": registrations} if registrations else {}
 
     async def stop(self) -> None:
