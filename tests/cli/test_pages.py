@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
+from typer.testing import CliRunner
 
 from loggos.__main__ import TOOLS
 from loggos.cli.main import build_app
@@ -57,8 +58,9 @@ def test_the_first_screen_says_how_to_begin_and_leads_to_production() -> None:
 
 @cache
 def help_of(*command: str) -> str:
-    done = subprocess.run([*LOGGOS, *command, "--help"], env=child_environment(), capture_output=True, text=True, check=True)
-    return done.stdout
+    done = CliRunner().invoke(build_app(TOOLS, command), [*command, "--help"], env={"COLUMNS": "200"})
+    assert done.exit_code == 0, done.output
+    return re.sub(r"\x1b\[[0-9;]*m", "", done.output)
 
 
 @pytest.mark.parametrize("page", [README, OPERATIONS, BENCHMARKS], ids=["README.md", "operations.md", "bench/README.md"])
