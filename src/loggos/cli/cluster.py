@@ -63,7 +63,7 @@ def up(
         advertise=advertise,
         trust=tuple(trust or ()),
         secure=secure,
-        fleet=(secure or not advertise) if fleet is None else fleet,  # whoever reaches an open peer port could run code
+        fleet=(secure or not advertise) if fleet is None else fleet,  # anyone who reaches an open peer port could run code
         sample_s=int(sample_interval.removesuffix("s")),
     )
 
