@@ -63,7 +63,7 @@ def up(
         advertise=advertise,
         trust=tuple(trust or ()),
         secure=secure,
-        fleet=(secure or not advertise) if fleet is None else fleet,  # anyone who reaches an open peer port could run code
+        fleet=runs_fleet(fleet, secure=secure, advertise=advertise),
         sample_s=int(sample_interval.removesuffix("s")),
     )
 
@@ -185,3 +185,8 @@ def recover(
     name = former_cluster if cluster is None else cluster
     voter_ids = None if voters is None else parse_voter_ids(voters)
     raise typer.Exit(run(data, yes, rejoin, cluster=name, node=number, voters=voter_ids))
+
+
+def runs_fleet(fleet: bool | None = None, *, secure: bool = False, advertise: str | None = None) -> bool:
+    """Return whether `loggos up` serves the fleet. An open peer port would let anyone run code, so it needs `--fleet`."""
+    return (secure or not advertise) if fleet is None else fleet

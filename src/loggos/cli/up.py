@@ -186,7 +186,7 @@ class ClusterSupervisor:
             )
             if options.fleet:
                 notify(
-                    "anyone who reaches their ports can run code on this machine, through the fleet: add --secure, or drop --fleet"
+                    "anyone who reaches their ports can run code here, through the fleet: add --secure, or drop --fleet"
                 )
         self.options = options
         self.notify = notify

@@ -1,7 +1,6 @@
 """When `loggos up` runs the fleet."""
 
 import pytest
-import typer
 
 from loggos.cli import cluster
 
@@ -16,10 +15,6 @@ from loggos.cli import cluster
         ({"advertise": "a.example", "secure": True}, True),
     ],
 )
-def test_a_cluster_that_is_open_to_the_network_runs_code_only_on_request(monkeypatch, flags, has_fleet):
+def test_a_cluster_that_is_open_to_the_network_runs_code_only_on_request(flags, has_fleet):
     """Whoever reached an agent with the default settings could run scripts on it (consul#3087)."""
-    started = []
-    monkeypatch.setattr("loggos.cli.up.up", lambda options, *_: started.append(options))
-    with pytest.raises(typer.Exit):
-        cluster.up(**flags)
-    assert started[0].fleet is has_fleet
+    assert cluster.runs_fleet(**flags) is has_fleet

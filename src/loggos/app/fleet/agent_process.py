@@ -121,7 +121,7 @@ class AgentProcess(NodeChild):
         from loggos.fleet.api.server import FleetApiServer
 
         if not self.security.access.is_enforced and not is_loopback(self.config.host):
-            logger.warning("anyone who reaches this node's peer port can run code on the fleet: secure the cluster, or drop [fleet]")
+            logger.warning("anyone who reaches this node's peer port can run code here: secure the cluster, or drop [fleet]")
         api = FleetApiServer(agent, routes, self.private_directory)
         self.shutdown.callback(api.close)
         return await api.listen(self.section.port)
