@@ -178,7 +178,7 @@ class UsersStateMachine(TableStateMachine):
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         """Add the login of a fleet's task that is admitted, or remove that of one that has ended."""
         if isinstance(event, TaskAdmitted) and not event.user.endswith(WORKLOAD_SUFFIX) and event.user not in self.users:
-            return False  # it was to run as its submitter, who has been removed
+            return False  # the task needs the rights of its submitter, and that user was removed
         return self.task_logins.handle_event(event)
 
     def _task_principal(self, login: TaskLogin, host: str) -> Principal:

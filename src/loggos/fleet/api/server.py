@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 PROTOCOL: Final = API  # in an agent's registration, in the response to `conf`, and in the audit log
 CONNECTIONS_MAX: Final = 128  # between calls; beyond it the oldest is closed
 CALLS_MAX: Final = 512  # at a time, most of which are long polls; with the above, within the usual 1,024 descriptors
-# Of those calls, so many stay free for higher rights. So long polls cannot lock out a user who could stop their senders.
+# The calls that are reserved for higher rights, so that long polls cannot lock out a user who could stop their senders.
 _CALLS_SPARED: Final = {FleetRight.USER: 96, FleetRight.VIEW: 32, FleetRight.LOGS: 32, FleetRight.SUBMIT: 0}
 CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
 _LOOPBACK: Final = "127.0.0.1"

@@ -42,7 +42,7 @@ def digest_of(file: IO[bytes]) -> str:
 
 
 def require_free_space(folder: Path, size_bytes: int) -> None:
-    """Raise InputError unless so many bytes can be written to `folder` without using the node's reserve."""
+    """Raise InputError if the given size cannot be written to `folder` without using the node's reserve."""
     free_bytes = shutil.disk_usage(folder).free
     if size_bytes + DISK_RESERVE_BYTES > free_bytes:
         raise InputError(

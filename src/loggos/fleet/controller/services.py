@@ -57,7 +57,7 @@ class Replicas:
         return revision is current or (rescaled == step.spec and has_same_rights and not revision.has_failed)
 
     def _is_useless(self, task: Task) -> bool:
-        # An unready replica of the stable revision is kept for now: it may recover, and the rollout may fail.
+        # An unready replica of the stable revision is kept: it may recover, and the rollout may fail.
         is_unproven = self.is_outdated(task) and task.revision != self._step.workload.stable
         is_expendable = is_unproven or (self._step.is_displaced(task) and not self._step.spec.is_exclusive)
         return task.state is TaskState.PENDING or (is_expendable and not task.is_ready)

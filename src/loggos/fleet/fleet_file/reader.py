@@ -30,7 +30,7 @@ FILE_NAME: Final = "fleet.toml"  # what is read when a folder is given
 FILE_BYTES_MAX: Final = 256 << 10  # all of its specifications go into one entry of the log
 QUEUE_KEYS: Final = ("weight", "guaranteed", "limit", "parent")
 WEIGHT_MAX: Final = 1_000_000
-QUOTA_NODES_MAX: Final = 1_000  # a queue's quota may be that of so many of the largest machines
+QUOTA_NODES_MAX: Final = 1_000  # the largest quota of a queue, in machines of the largest size
 
 _TOML_PLACE: Final = re.compile(r"(.*) \(at (?:line (\d+), column \d+|end of document)\)", re.DOTALL)
 
