@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import gc
 import os
+import warnings
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -33,6 +36,26 @@ for name, examples in (("default", 50), ("full", 1000)):
         suppress_health_check=[HealthCheck.too_slow],  # two shared cores: how long drawing takes says nothing about the test
     )
 settings.load_profile("default")
+
+
+def kafka_client_count() -> int:
+    """The librdkafka clients of this process, each of which has one thread named rdk:main. 0 where there is no /proc."""
+    count = 0
+    for name in Path("/proc/self/task").glob("*/comm"):
+        with suppress(OSError):  # the thread has ended
+            count += name.read_text() == "rdk:main\n"
+    return count
+
+
+@pytest.fixture(autouse=True, scope="module")
+def no_kafka_client_outlives_its_file(request: pytest.FixtureRequest) -> Iterator[None]:
+    """A forgotten client keeps reconnecting to ports that later tests use, and writes to their standard error."""
+    before = kafka_client_count()
+    yield
+    if kafka_client_count() > before:
+        gc.collect()  # a client is closed only when it is freed, and a traceback's cycle may hold it
+    if (left := kafka_client_count() - before) > 0:
+        warnings.warn(f"{request.path.name} left {left} Kafka clients running", stacklevel=1)
 
 
 class SkipLedger:

@@ -1,7 +1,7 @@
 """Installs the wheel into a fresh environment and runs the quick tier on it. Further arguments go to pytest.
 
-    python -m tests.release.installed lowest    # every dependency and extra at its declared lower bound
-    python -m tests.release.installed newest    # the newest Python on this machine, with the newest dependencies
+python -m tests.release.installed lowest    # every dependency and extra at its declared lower bound
+python -m tests.release.installed newest    # the newest Python on this machine, with the newest dependencies
 """
 
 from __future__ import annotations

@@ -58,12 +58,16 @@ CASES = {
     "gzip": case(("GET", "/gzip", {})),
     "errors are answers": case(("GET", "/status/404", {}), ("POST", "/status/503", {}), ("GET", "/status/500", {})),
     "errors are raised": case(
-        ("GET", "/status/404", {}), ("GET", "/status/500", {}), ("POST", "/status/503", {}),
-        ("GET", "/status/404", {"raise_for_status": False}), raise_for_status=True,
+        ("GET", "/status/404", {}),
+        ("GET", "/status/500", {}),
+        ("POST", "/status/503", {}),
+        ("GET", "/status/404", {"raise_for_status": False}),
+        raise_for_status=True,
     ),
     "redirects by the name of the method": case(
         *[(method, "/redirect/302?to=/landed", {}) for method in ("get", "options", "head", "post", "put", "patch", "delete")],
-        ("head", "/redirect/302?to=/landed", {"allow_redirects": True}), ("HEAD", "/redirect/302?to=/landed", {}),
+        ("head", "/redirect/302?to=/landed", {"allow_redirects": True}),
+        ("HEAD", "/redirect/302?to=/landed", {}),
     ),
     "redirects not followed": case(
         ("GET", "/redirect/302?to=/", {"allow_redirects": False}), ("get", "/redirect/302?to=/", {"allow_redirects": False})

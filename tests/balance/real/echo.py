@@ -1,7 +1,7 @@
 """An application that shows how a client behaves: it writes down every request as it came, and answers as its path says.
 
-    /redirect/CODE?to=URL    /cookies (sets two)    /forget (unsets one)    /private (wants Basic credentials)    /gzip    /large
-    /digest (wants Digest credentials)    /loop (to itself)    /status/CODE    anything else: 200 and the method
+/redirect/CODE?to=URL    /cookies (sets two)    /forget (unsets one)    /private (wants Basic credentials)    /gzip    /large
+/digest (wants Digest credentials)    /loop (to itself)    /status/CODE    anything else: 200 and the method
 """
 
 from __future__ import annotations

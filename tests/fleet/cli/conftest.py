@@ -4,5 +4,5 @@ from tests.fleet.cli.kit import Commands
 
 
 @pytest.fixture
-def loggos(fleet, capfd, tmp_path) -> Commands:
-    return Commands(fleet, capfd, tmp_path)
+def loggos(fleet, capsys, tmp_path) -> Commands:
+    return Commands(fleet, capsys, tmp_path)

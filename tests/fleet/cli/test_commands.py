@@ -114,9 +114,9 @@ def test_following_logs_includes_later_tasks_and_ends_with_the_service(loggos, f
 
 @pytest.mark.full
 @pytest.mark.parametrize("secure", [False, True])
-def test_a_route_brings_the_proxy_and_reads_outlast_the_quorum(capfd, tmp_path, secure):
+def test_a_route_brings_the_proxy_and_reads_outlast_the_quorum(capsys, tmp_path, secure):
     with running_fleet(3, secure=secure) as fleet:
-        loggos = Commands(fleet, capfd, tmp_path)
+        loggos = Commands(fleet, capsys, tmp_path)
         options = ("--profile", fleet.cluster.profile) if secure else ()
         result = loggos.apply(f'[service.web]\n{SERVER}route = "web.test"\nevery_node = true', *options)
         assert "proxy: created" in result.out and "The proxy serves web.test at" in result.out

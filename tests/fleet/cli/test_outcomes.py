@@ -29,7 +29,7 @@ class Agent:
         return msgspec.to_builtins(self._replies.get(route))
 
 
-def test_output_with_a_gap_is_not_a_success(capfd):
+def test_output_with_a_gap_is_not_a_success(capsys):
     """Output that was rotated away before it was read went unnoticed (nomad#23709)."""
     gap = Output(7, 0, "stdout", b"the rest", 1000, 0)
     for agent in Agent(gap), Agent(notes=("node 1 does not respond",)):
