@@ -3,12 +3,12 @@
 The count is `ceil(total demand / target)`. It rises at once, and falls only to the highest count that was needed within the
 window. The total does not depend on the number of replicas, as an average per replica would (ray#18925).
 
-Whenever the demand is unknown, the present count is taken to be needed. That is so during a rollout, while a measurement is
+Whenever the demand is unknown, the present count is taken to be needed. That is so during a rollout, while all measurements are
 missing (kubernetes#72775), and for the time before this agent became the scheduler. So the count never falls on less than a whole
 window of measurements.
 
 Overloaded replicas may fail their health checks, and their CPU is then not counted (kubernetes#64088). The CPU of the others is a
-lower bound, on which the count may rise but not fall.
+lower bound, on which the count may rise but not fall. So is any sum that lacks the sample of a node (kubernetes#30471).
 """
 
 from __future__ import annotations
@@ -36,13 +36,6 @@ class Measurements(NamedTuple):
     missing: Mapping[int, str]
 
 
-class Demand(NamedTuple):
-    """A service's total demand, in the unit of its rule's `target`."""
-
-    total: float
-    is_lower_bound: bool = False
-
-
 class Unknown(NamedTuple):
     """Why a service's demand is unknown, in words that can follow "because", and what to do about it."""
 
@@ -50,19 +43,32 @@ class Unknown(NamedTuple):
     advice: str = ""
 
 
+class Demand(NamedTuple):
+    """A service's total demand, in the unit of its rule's `target`. `gap` says which measurements a lower bound lacks."""
+
+    total: float
+    is_lower_bound: bool = False
+    gap: Unknown | None = None
+
+
 def demand_of(name: str, rule: Autoscale, tasks: Sequence[Task], measured: Measurements) -> Demand | Unknown:
     """Return a service's demand, or why it is unknown."""
     if rule.signal is Signal.CPU:
         return _cpu_demand(tasks, measured)
     is_lag = rule.signal is Signal.LAG
-    if unknown := _missing_sample(measured.live_brokers if is_lag else measured.live_agents, measured):
-        return unknown
-    if is_lag and (node := min((one for one in measured.live_brokers if not measured.samples[one].has_lag), default=0)):
+    gap = _missing_sample(measured.live_brokers if is_lag else measured.live_agents, measured)
+    if (
+        is_lag
+        and not gap
+        and (node := min((one for one in measured.live_brokers if not measured.samples[one].has_lag), default=0))
+    ):
         reason = f"node {node} cannot tell the lag: a partition is offline, or its data process does not report"
-        return Unknown(reason, "See `loggos status`.")
+        gap = Unknown(reason, "See `loggos status`.")
     key = Key("group", rule.group, "lag") if is_lag else Key("service", name, "in_flight")
     if shares := [sample.values[key] for sample in measured.samples.values() if key in sample.values]:
-        return Demand(sum(shares))
+        return Demand(sum(shares), gap is not None, gap)
+    if gap:
+        return gap
     if is_lag:
         return Unknown(f"the group {rule.group} has no committed offset", "Check `group`, and that the consumers commit.")
     return Unknown("no proxy reports its requests", "Check its `route`, and see `loggos fleet why proxy`.")
@@ -73,12 +79,12 @@ def _cpu_demand(tasks: Sequence[Task], measured: Measurements) -> Demand | Unkno
     serving = [task for task in running if task.is_ready]
     if not serving:
         return Unknown("no replica is ready", "If they are overloaded, add some with `loggos fleet scale`.")
-    if unknown := _missing_sample([task.node for task in serving], measured):
-        return unknown
-    cores = [one for task in serving if (one := measured.samples[task.node].serving_cpu.get(task.id)) is not None]
+    gap = _missing_sample([task.node for task in serving], measured)
+    sampled = [task for task in serving if task.node in measured.samples]
+    cores = [one for task in sampled if (one := measured.samples[task.node].serving_cpu.get(task.id)) is not None]
     if not cores:
-        return Unknown("no replica has been ready and measured for a whole sampling interval")
-    return Demand(1000 * sum(cores), len(cores) < len(running))
+        return gap or Unknown("no replica has been ready and measured for a whole sampling interval")
+    return Demand(1000 * sum(cores), len(cores) < len(running), gap)
 
 
 def _missing_sample(nodes: Collection[int], measured: Measurements) -> Unknown | None:
@@ -124,7 +130,7 @@ class ScalingWindow:
         unit = 1000 if rule.signal is Signal.CPU else 1
         inputs = {
             "signal": f"lag of {rule.group}" if rule.signal is Signal.LAG else rule.signal.name.lower(),
-            "demand": f"{demand.total / unit:.6g}",
+            "demand": f"{'at least ' if demand.gap else ''}{demand.total / unit:.6g}",
             "target": f"{rule.target / unit:g}",
             "needed": str(needed),
             "range": f"{rule.replicas_min} to {rule.replicas_max}",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from msgspec.structs import replace
+
 from loggos.base.table import Record
 from loggos.fleet.workloads import Pairs, WorkloadSpec
 
@@ -79,6 +81,13 @@ class Revision(Record, frozen=True):
     user: str = ""
     wall_ms: int = 0
     has_failed: bool = False  # its last rollout did not get ready
+
+    def stands_for(self, other: Revision) -> bool:
+        """Return whether its replicas count as those of `other`, which they do if the two differ only in their number."""
+        if self.number == other.number:
+            return True
+        rescaled = replace(self.spec, count=other.spec.count, autoscale=other.spec.autoscale)
+        return rescaled == other.spec and not self.has_failed and (not other.spec.borrows_rights or self.user == other.user)
 
 
 class RunState(IntEnum):

@@ -56,7 +56,8 @@ def test_a_healthy_service_has_nothing_to_explain():
     [
         (Task(7, "api", 1, 1, reason="It waits for 2 CPUs."), "pending", "add a node"),
         (Task(7, "api", 1, 1, reason="Nodes 1 and 2: zone = a does not hold."), "pending", "`constraints`"),
-        (replace(READY, node=2), "lost_node", "within 18 s"),
+        (replace(READY, is_orphaned=True), "lost_node", "removed or replaced"),
+        (replace(RUNNING, node=2), "silent_node", "within 18 s"),
         (replace(RUNNING, health="GET /health returned 503"), "unhealthy", "returned 503"),
         (replace(RUNNING, exit=Exit(Cause.EXITED, 127)), "missing_program", "spelling"),
         (replace(RUNNING, exit=Exit(Cause.EXITED, 126)), "exited", "chmod +x"),
@@ -70,6 +71,17 @@ def test_a_replica_that_does_not_serve_has_one_cause_with_advice(task, kind, wor
     (finding,) = status.findings
     assert (status.state, finding.kind, finding.is_problem, finding.tasks) == ("degraded", kind, True, (7,))
     assert finding.advice and words in finding.what + finding.advice
+
+
+@pytest.mark.parametrize(
+    ("fields", "words"),
+    [({}, "may still serve"), ({"is_exclusive": True}, "lease runs out"), ({"is_on_every_node": True}, "no other node")],
+)
+def test_of_a_replica_on_a_silent_node_only_what_is_known_is_said(fields, words):
+    details = details_of(rows(replace(READY, node=2, wanted_node=2), spec=replace(SERVICE, **fields)), NOW_MS)
+    (finding,) = details.status.findings
+    assert details.status.state == ("ready" if "is_on_every_node" in fields else "unknown")
+    assert (details.tasks[0].state, finding.kind) == ("unknown", "silent_node") and words in finding.what + finding.advice
 
 
 def test_a_worker_that_was_killed_for_memory_is_shown_while_its_task_runs_on():

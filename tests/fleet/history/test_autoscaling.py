@@ -100,19 +100,32 @@ def test_the_demand_is_a_total_and_needs_every_serving_replica():
     assert demand_of("api", CPU, tasks[:2], measured(samples, [1, 2, 3], [])) == Demand(1_000)
     assert demand_of("api", CPU, tasks, measured(samples, [1, 2, 3], [])) == Demand(1_000, True)
     assert demand_of("api", CPU, tasks[:2], measured({1: samples[1], 2: Sample({})}, [1, 2], [])) == Demand(750, True)
-    assert "node 2 are missing" in demand_of("api", CPU, tasks, measured({1: samples[1]}, [1], [])).reason
+    assert "node 1 are missing" in demand_of("api", CPU, tasks, measured({}, [1], [])).reason
     assert "no replica is ready" in demand_of("api", CPU, tasks[2:], measured(samples, [1, 2], [])).reason
 
 
-def test_requests_and_lag_need_every_live_node():
+def test_requests_and_lag_are_sums_over_the_live_nodes():
     values = {Key("service", "api", "in_flight"): 2.5, Key("group", "workers", "lag"): 100}
     samples = {1: Sample(values, has_lag=True), 2: Sample(values, has_lag=True), 3: Sample({})}
     requests = Autoscale(Signal.REQUESTS, 1, 1, 9)
     lag = Autoscale(Signal.LAG, 1, 1, 9, "workers")
     assert demand_of("api", requests, [], measured(samples, [1, 2, 3], [])) == Demand(5)
-    assert "node 4 are missing" in demand_of("api", requests, [], measured(samples, [1, 2, 3, 4], [])).reason
+    assert "node 4 are missing" in demand_of("api", requests, [], measured(samples, [1, 2, 3, 4], [])).gap.reason
     assert "no proxy" in demand_of("unrouted", requests, [], measured(samples, [1, 2, 3], [])).reason
     assert demand_of("api", lag, [], measured(samples, [], [1, 2])) == Demand(200)
-    assert "node 3 cannot tell" in demand_of("api", lag, [], measured(samples, [], [1, 2, 3])).reason
+    assert "node 3 cannot tell" in demand_of("api", lag, [], measured(samples, [], [1, 2, 3])).gap.reason
     assert "no committed offset" in demand_of("api", replace(lag, group="typo"), [], measured(samples, [], [1, 2])).reason
-    assert "runs no agent" in demand_of("api", lag, [], measured(samples, [], [1, 4])).reason
+    assert "runs no agent" in demand_of("api", lag, [], measured(samples, [], [1, 4])).gap.reason
+
+
+@pytest.mark.parametrize("signal", Signal)
+def test_a_missing_sample_leaves_a_lower_bound(signal):
+    """One pod without metrics kept 69 others from being scaled (kubernetes#30471)."""
+    tasks = [Task(task, "api", 1, 1, TaskState.RUNNING, node=task, is_ready=True) for task in (1, 2)]
+    values = {Key("service", "api", "in_flight"): 2_000, Key("group", "workers", "lag"): 2_000}
+    rule = Autoscale(signal, 500, 1, 9, "workers")
+    demand = demand_of("api", rule, tasks, measured({1: Sample(values, serving_cpu={1: 2.0}, has_lag=True)}, [1, 2], [1, 2]))
+    assert (demand.total, demand.is_lower_bound) == (2_000, True) and "node 2 are missing" in demand.gap.reason
+    command = ScalingWindow().decide(Workload("api", 1, 7, 2, RolloutState.DONE), rule, demand, 0)
+    assert command.replicas == 4 and dict(command.inputs)["demand"].startswith("at least 2")
+    assert "node 1 are missing" in demand_of("api", rule, tasks, measured({}, [1, 2], [1, 2])).reason

@@ -78,9 +78,11 @@ def test_a_hold_is_explained_without_a_command_and_is_a_problem_once_it_lasts():
 
     assert findings_after(10) == []
     context.refused = {(2, SAMPLE)}
-    held = "The autoscaler holds the count, because the measurements of node 2 are missing: its agent is busy."
+    held = "The autoscaler can only raise the count, because the measurements of node 2 are missing: its agent is busy."
     assert findings_after(10) == [(held, False)]
     assert findings_after(LASTING_S) == [(held, True)]
+    context.refused = {(1, SAMPLE), (2, SAMPLE)}
+    assert findings_after(10)[0][0].startswith("The autoscaler holds the count, because the measurements of node 1")
     context.refused = set()
     assert findings_after(10) == []
     context.refused = {(1, HOLDS)}

@@ -9,13 +9,15 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.events import NodeDrainChanged, NodeRemoved, NodeReplaced
+from loggos.fleet.api.status import status_of
+from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.bounds import BACKOFF_MAX_MS
-from loggos.fleet.commands import Adopt, Apply, Revert, Scale, SetSecret, Stop
+from loggos.fleet.commands import Adopt, Apply, Explain, Revert, Scale, SetSecret, Stop
 from loggos.fleet.controller.commands import Lose
 from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
 from loggos.fleet.table_rows import Cause, RolloutState, TaskState
-from loggos.fleet.workloads import PROXY, LabelConstraint, QueueSpec, SecretRef
-from tests.fleet.machine.world import OFFER, TIMING, Host, World, service
+from loggos.fleet.workloads import PROXY, Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
+from tests.fleet.machine.world import OFFER, TIMING, WALL_MS, Host, World, service
 
 
 def roll(world: World, name: str = "api", ticks: int = 40) -> tuple[int, int]:
@@ -331,3 +333,51 @@ def test_an_unready_singleton_stays_on_a_draining_node_while_no_other_has_room()
     world.event(NodeDrainChanged(1, is_draining=True))
     world.run(5)
     assert [task.id for task in world.serving()] == [1]
+
+
+def shown(world: World) -> tuple[str, int, int, int]:
+    status = status_of(rows_of(world.machine, world.workload()), WALL_MS)
+    return status.state, status.ready, status.wanted, status.surplus
+
+
+@pytest.mark.parametrize("fields", [{"count": 3}, {"autoscale": Autoscale(Signal.CPU, 100, 3, 5)}])
+def test_replicas_that_a_new_count_keeps_are_shown_as_ready(fields: dict[str, Any]) -> None:
+    world = started(count=2)
+    world.apply(service(**fields), ticks=3)
+    assert revisions(world) == [1, 1, 2] and shown(world) == ("ready", 3, 3, 0)
+
+
+def test_a_silent_node_makes_a_service_unknown_and_only_a_missing_successor_degraded() -> None:
+    world = started(cpu=1_000)
+    world.silence(3)
+    world.run(5)
+    assert shown(world) == ("unknown", 2, 3, 0)
+    world.run(20)
+    assert shown(world)[:3] == ("degraded", 2, 3)
+    world.join(3)
+    world.run(3)
+    assert shown(world) == ("ready", 3, 3, 0)
+
+
+@pytest.mark.parametrize(("least", "rollout"), [(1, RolloutState.DONE), (3, RolloutState.ROLLING)])
+def test_a_rollout_does_not_wait_for_autoscaled_replicas_that_have_no_room(least: int, rollout: RolloutState) -> None:
+    """The autoscaler waits for the rollout, so neither would ever go on."""
+    world = World(2)
+    rule = Autoscale(Signal.CPU, 100, least, 9)
+    world.apply(service(cpu=1_000, autoscale=rule), ticks=3)
+    world.do(Scale("api", 4))
+    world.apply(service(command="serve 2", cpu=1_000, autoscale=rule), ticks=20)
+    for task in world.machine.tasks_in(TaskState.PENDING):
+        world.do(Explain(1, world.hosts[1].epoch, task.id, task.term, "It waits for 1 CPU."))
+    world.run(1)
+    assert revisions(world) == [2, 2] and world.workload().rollout is rollout
+
+
+def test_a_slow_build_does_not_use_up_the_time_of_the_replicas_that_wait_for_room() -> None:
+    world = started(count=2, nodes=2, cpu=1_000)
+    world.apply(service(command="serve 2", count=3, cpu=1_000), ticks=2)
+    world.place()
+    assert len(world.machine.tasks_in(TaskState.PLACED)) == 1
+    world.pass_time(TIMING.start_ms)
+    world.run(15)
+    assert revisions(world) == [2, 2] and not world.workload().failed

@@ -27,6 +27,7 @@ _TASKS_SHOWN: Final = 3  # of a finding; the rest are counted
 _COLOURS: Final = {
     **dict.fromkeys(("ready", "succeeded", "scheduled", "running"), "green"),
     **dict.fromkeys(("rolling", "pending", "starting", "unready", "draining", "stopping", "degraded", "reverted"), "yellow"),
+    "unknown": "yellow",
     **dict.fromkeys(("failed", "reverting", "lost"), "red"),
 }
 _UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("min", 60))

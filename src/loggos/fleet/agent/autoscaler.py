@@ -31,7 +31,7 @@ class Autoscaler:
         self._context = context
         self._windows: dict[tuple[str, int], ScalingWindow] = {}  # by service and revision
         self._checked_s = 0.0
-        self._unknown: dict[str, tuple[float, Unknown]] = {}  # by service: since when its demand is unknown, and why at present
+        self._unknown: dict[str, tuple[float, Unknown, bool]] = {}  # by service: since when, why, and whether the count may rise
         context.answer(HOLDS, str, self._answer_holds)
         context.env.spawner.spawn(self._run(), "autoscaler")
 
@@ -48,8 +48,8 @@ class Autoscaler:
     async def _answer_holds(self, name: str) -> dict[str, Hold]:
         """Return the hold of the named service, or with "" those of all."""
         return {
-            service: Hold(*unknown, is_lasting=self._checked_s - since_s >= LASTING_S)
-            for service, (since_s, unknown) in self._unknown.items()
+            service: Hold(*unknown, is_lasting=self._checked_s - since_s >= LASTING_S, may_rise=may_rise)
+            for service, (since_s, unknown, may_rise) in self._unknown.items()
             if name in ("", service)
         }
 
@@ -69,7 +69,7 @@ class Autoscaler:
         earlier = self._windows if now_s - self._checked_s < context.section.sample_s + GAP_S else {}
         self._checked_s = now_s
         self._windows = {}
-        unknown_since_s = {name: since_s for name, (since_s, _) in self._unknown.items()}
+        unknown_since_s = {name: since_s for name, (since_s, _, _) in self._unknown.items()}
         self._unknown = {}
         commands = []
         for workload, rule in self._services():
@@ -77,9 +77,9 @@ class Autoscaler:
             window = self._windows[key] = earlier.get(key) or ScalingWindow()
             demand = demand_of(workload.name, rule, context.machine.open_tasks_of(workload.name), measured)
             if is_rolling(workload):
-                self._unknown[workload.name] = now_s, Unknown("a rollout is in progress")
-            elif isinstance(demand, Unknown):
-                self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), demand
+                self._unknown[workload.name] = now_s, Unknown("a rollout is in progress"), False
+            elif gap := demand.gap if isinstance(demand, Demand) else demand:
+                self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), gap, isinstance(demand, Demand)
             if command := window.decide(workload, rule, demand if isinstance(demand, Demand) else None, now_s):
                 commands.append(command)
         await asyncio.gather(*map(context.propose, commands))  # the next check decides again on one that is lost or rejected

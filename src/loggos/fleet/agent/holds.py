@@ -22,6 +22,7 @@ class Hold(msgspec.Struct, frozen=True):
     reason: str
     advice: str = ""
     is_lasting: bool = False
+    may_rise: bool = False  # a part of the demand is known
 
 
 async def holds_of(context: AgentContext, names: Sequence[str]) -> dict[str, Hold]:

@@ -113,9 +113,7 @@ def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterato
         advice = next((advice for words, advice in _PENDING_ADVICE if any(word in reason.lower() for word in words)), "")
         yield Finding("pending", f"Pending. {reason}", advice, bool(task.reason), (task.id,))
     elif rows.is_cut_off(task):
-        wait_s = (spec.timing.lease_ms if spec.is_exclusive else spec.timing.replace_ms) / 1000
-        advice = f"Unless it returns within {wait_s:g} s, its tasks are replaced. `loggos status` shows the node."
-        yield Finding("lost_node", f"The agent of node {task.node} does not respond.", advice, tasks=(task.id,))
+        yield _of_cut_off_task(spec, task)
     elif task.state is TaskState.DRAINING:
         what = f"Draining: waiting up to {spec.timing.drain_ms / 1000:g} s for requests to finish."
         yield Finding("draining", what, is_problem=False, tasks=(task.id,))
@@ -124,6 +122,21 @@ def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterato
         yield Finding("stopping", what, is_problem=False, tasks=(task.id,))
     else:
         yield from _of_started_task(rows, spec, task)
+
+
+def _of_cut_off_task(spec: WorkloadSpec, task: Task) -> Finding:
+    """Say what is known of a task without an agent. Its runner outlives the node's process, so it may well be running (F1)."""
+    if task.is_orphaned:
+        advice = "If that machine still runs, stop its runner."
+        return Finding("lost_node", f"Node {task.node} was removed or replaced.", advice, tasks=(task.id,))
+    known = "may still serve" if task.is_published and not task.run else "may still run"
+    until = ", until their lease runs out" if spec.is_exclusive else ""
+    wait_s = (spec.timing.lease_ms if spec.is_exclusive else spec.timing.replace_ms) / 1000
+    outlook = f"Unless it returns within {wait_s:g} s, its tasks are replaced."
+    if spec.is_on_every_node:
+        outlook = "Its replica moves to no other node."
+    what = f"The agent of node {task.node} does not respond. Its tasks {known}{until}."
+    return Finding("silent_node", what, f"{outlook} `loggos status` shows the node.", tasks=(task.id,))
 
 
 def _full_reason(rows: WorkloadRows, task: Task) -> str:

@@ -47,14 +47,18 @@ def with_hold(status: Status, hold: Hold | None) -> Status:
     if hold is None:
         return status
     is_problem = hold.is_lasting and status.cause is None
-    finding = Finding("not_scaling", f"The autoscaler holds the count, because {hold.reason}.", hold.advice, is_problem)
+    verb = "can only raise" if hold.may_rise else "holds"
+    finding = Finding("not_scaling", f"The autoscaler {verb} the count, because {hold.reason}.", hold.advice, is_problem)
     return replace(status, findings=(finding, *status.findings) if is_problem else (*status.findings, finding))
 
 
 def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
     """Return a service's state, how many replicas of its current revision are ready, and how many are wanted."""
     workload = rows.workload
-    ready = sum(task.revision == workload.revision and task.is_published and not rows.is_cut_off(task) for task in rows.tasks)
+    published = [task for task in rows.current_replicas() if task.is_published and not task.is_orphaned]
+    ready = sum(not rows.is_cut_off(task) for task in published)
+    replaced = {task.replaces for task in rows.tasks if task.is_active}
+    unknown = sum(rows.is_cut_off(task) and task.id not in replaced for task in published)  # they may still serve
     wanted = 0 if workload.is_stopped else workload.replicas
     if rows.spec.is_on_every_node:
         wanted = len({task.wanted_node for task in rows.tasks if task.is_active and not rows.is_cut_off(task)})
@@ -62,14 +66,13 @@ def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
         RolloutState.ROLLING: "rolling",
         RolloutState.REVERTING: "reverting",
         RolloutState.FAILED: "failed" if workload.revision == workload.failed else "reverted",
-        RolloutState.DONE: "ready" if ready >= wanted else "degraded",
+        RolloutState.DONE: "ready" if ready >= wanted else "unknown" if ready + unknown >= wanted else "degraded",
     }
     return states[workload.rollout], ready, wanted
 
 
 def _surplus(rows: WorkloadRows, wanted: int) -> int:
-    live = rows.live_tasks
-    return len(live) - min(sum(task.is_active and task.revision == rows.workload.revision for task in live), wanted)
+    return len(rows.live_tasks) - min(len(rows.current_replicas()), wanted)
 
 
 def _batch_progress(rows: WorkloadRows) -> tuple[str, int, int]:
@@ -108,7 +111,7 @@ def _task_view(rows: WorkloadRows, task: Task) -> TaskView:
     node = rows.node(task.node)
     state = "starting" if task.state is TaskState.PLACED else task.state.name.lower()
     if rows.is_cut_off(task):
-        state = "lost"
+        state = "lost" if task.is_orphaned else "unknown"
     elif task.state is TaskState.RUNNING and not task.run:
         state = "ready" if task.is_ready else "unready"
     is_live = task.state is not TaskState.ENDED

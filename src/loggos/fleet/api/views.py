@@ -29,7 +29,8 @@ class Finding(View, frozen=True):
 class Status(View, frozen=True):
     """A workload in one line. `ready` and `wanted` count a service's replicas, or the successful and all tasks of a last run.
 
-    A service's `state` is ready, degraded, rolling, reverting, reverted, failed, stopping or stopped. A batch task's is pending,
+    A service's `state` is ready, unknown, degraded, rolling, reverting, reverted, failed, stopping or stopped. It is unknown if
+    the replicas that it lacks were ready when their agents fell silent, and have no successors yet. A batch task's is pending,
     running, succeeded, failed, scheduled, stopping or stopped. `surplus` counts the replicas that have yet to end.
     """
 
@@ -53,7 +54,7 @@ class Status(View, frozen=True):
 
 
 class TaskView(View, frozen=True):
-    """One task. `state` is pending, starting, running, ready, unready, lost, draining, stopping or ended."""
+    """One task. `state` is pending, starting, running, ready, unready, unknown, lost, draining, stopping or ended."""
 
     id: int
     revision: int

@@ -56,6 +56,12 @@ class WorkloadRows:
         """Return a task's specification."""
         return self.revisions[task.revision].spec
 
+    def current_replicas(self) -> list[Task]:
+        """Return the active replicas that the current revision does not replace."""
+        current = self.revisions[self.workload.revision]
+        numbers = {number for number, revision in self.revisions.items() if revision.stands_for(current)}
+        return [task for task in self.tasks if task.is_active and task.revision in numbers]
+
     def last_attempts(self, run: Run) -> list[Task]:
         """Return the latest attempt at each task of a run."""
         return list({task.number: task for task in self.tasks if task.run == run.id}.values())

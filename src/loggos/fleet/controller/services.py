@@ -11,8 +11,6 @@ from collections.abc import Sequence
 from itertools import chain, repeat
 from typing import Final
 
-from msgspec.structs import replace
-
 from loggos.fleet.constraints import admits
 from loggos.fleet.controller.commands import FailRollout, FinishRollout, NewTask
 from loggos.fleet.controller.step import Step, describe_exit
@@ -29,7 +27,9 @@ class Replicas:
 
     def __init__(self, step: Step) -> None:
         self._step = step
-        self._current = {number: self._is_current(number) for number in {task.revision for task in step.tasks}}
+        current = step.machine.revisions[step.workload.name, step.workload.revision]
+        revisions = [step.machine.revisions[step.workload.name, number] for number in {task.revision for task in step.tasks}]
+        self._current = {revision.number: revision.stands_for(current) for revision in revisions}
         self.good: list[Task] = []
         self.old: list[Task] = []  # in the order in which they should end
         self.useless: list[Task] = []  # old ones that serve nobody, so that nothing has to replace them first
@@ -46,15 +46,6 @@ class Replicas:
     def is_outdated(self, task: Task) -> bool:
         """Return whether an open task has to be replaced by one of the current revision."""
         return not self._current[task.revision]
-
-    def _is_current(self, number: int) -> bool:
-        """A revision that differs only in its count runs the same replicas."""
-        step = self._step
-        revision = step.machine.revisions[step.workload.name, number]
-        rescaled = replace(revision.spec, count=step.spec.count, autoscale=step.spec.autoscale)
-        current = step.machine.revisions[step.workload.name, step.workload.revision]
-        has_same_rights = not step.spec.borrows_rights or revision.user == current.user
-        return revision is current or (rescaled == step.spec and has_same_rights and not revision.has_failed)
 
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept: it may recover, and the rollout may fail.
@@ -248,7 +239,10 @@ class ServicePlanner:
         ready = [task for task in (*replicas.good, *replicas.old) if step.is_serving(task)]
         if step.spec.is_on_every_node:
             return {task.node for task in ready} >= {node.node for node in step.open_nodes(step.spec)}
-        return len(ready) >= step.workload.replicas
+        # The autoscaler waits for the rollout, so the rollout must not wait for room for the replicas that it has added.
+        may_lack = step.spec.autoscale is not None and len(ready) >= max(step.spec.autoscale.replicas_min, 1)
+        waiting = sum(may_lack and task.state is TaskState.PENDING and bool(task.reason) for task in replicas.good)
+        return len(ready) + waiting >= step.workload.replicas
 
     def rollout_failure(self, step: Step, replicas: Replicas) -> str:
         """Return why the current revision will not get ready, or "" while there is hope."""
@@ -264,12 +258,13 @@ class ServicePlanner:
         # A replica that waits for room fails the rollout only if going back would help.
         is_blocking = any(map(replicas.is_outdated, replicas.old)) or not any(task.is_ready for task in replicas.good)
         may_time_out = is_blocking and replicas.is_settled and workload.stable not in (0, workload.revision)
-        freed_ms = max((task.since_ms for task in ended), default=0)
+        started = [task for task in replicas.good if task.state is TaskState.RUNNING]  # no room is made while one is built
+        progress_ms = max((task.since_ms for task in (*ended, *started)), default=0)
         for task in replicas.good:
             if task.state is not TaskState.PENDING:
                 if failure := self.start_failure(step, task):
                     return f"task {task.id} {failure}"
-            elif may_time_out and step.has_passed(max(task.since_ms, freed_ms) + step.spec.timing.start_ms):
+            elif may_time_out and step.has_passed(max(task.since_ms, progress_ms) + step.spec.timing.start_ms):
                 return f"task {task.id} was not placed: {task.reason or 'no node has room for it'}"
         return ""
 
