@@ -16,11 +16,11 @@ from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, ended, rows
 class Agent:
     has_connected = True
 
-    def __init__(self, *output, notes=(), code=0):
+    def __init__(self, *output, has_gap=False, code=0):
         run = Run(1, "api", 1, state=RunState.FAILED if code else RunState.SUCCEEDED)
         self.called = []
         self._replies = {
-            "fleet.logs": Logs(output, LogCursor(notes=notes), True, False, True),
+            "fleet.logs": Logs(output, LogCursor(has_gap=has_gap), True, False, True),
             "fleet.show": details_of(rows(ended(Cause.EXITED, code, run=1), spec=BATCH, runs=(run,)), NOW_MS),
         }
 
@@ -32,7 +32,7 @@ class Agent:
 def test_output_with_a_gap_is_not_a_success(capsys):
     """Output that was rotated away before it was read went unnoticed (nomad#23709)."""
     gap = Output(7, 0, "stdout", b"the rest", 1000, 0)
-    for agent in Agent(gap), Agent(notes=("node 1 does not respond",)):
+    for agent in Agent(gap), Agent(has_gap=True):
         with pytest.raises(CommandError, match="succeeded, but some of its output is missing"):
             follow_run(agent, "api", needs_output=True)
     assert follow_run(Agent(gap, code=5), "api", needs_output=True) == 5

@@ -181,7 +181,7 @@ def follow_run(api: FleetClient, name: str, number: int = 0, *, as_json: bool = 
     for logs in follow(api, name, run=number):
         printer.write_all(logs)
         has_gap |= any(each.skipped and each.stream == "stdout" for each in logs.output)
-        has_gap |= logs.is_finished and bool(logs.cursor.notes)  # At the end, only a silent node has a note.
+        has_gap |= logs.cursor.has_gap
     details = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details)
     ended = next((each for each in reversed(details.runs) if number in (0, each.id)), None)
     if ended is None or ended.exit_code is None:

@@ -98,6 +98,14 @@ class LogApi:
         chunks = {task: pair for reply in replies for task, pair in reply.items()}
         output: list[Output] = []
         notes: list[str] = []
+        before = arguments.cursor or LogCursor()
+        unknown = {task: offset for task, offset in before.offsets.items() if task not in offsets}
+        has_gap = before.has_gap
+        if unknown and call.is_current:
+            has_gap = True
+            notes.append("some tasks were forgotten before they were read to their end, so their output may be missing")
+        else:
+            offsets |= unknown  # This agent may lag behind the one that made the cursor.
         for task in tasks:
             pair = chunks.get(task.id, ())
             for stream, chunk, offset in zip(STREAMS, pair, offsets[task.id], strict=False):
@@ -111,11 +119,15 @@ class LogApi:
                 del offsets[task.id]
             if task.node and not pair:
                 fate = "cannot be read at the moment" if task.id in offsets else "is missing"
-                notes.append(f"node {task.node} does not respond, so the output of its tasks {fate}")
+                notes.insert(0, f"node {task.node} does not respond, so the output of its tasks {fate}")
+                has_gap |= task.id not in offsets
+            elif _has_run(task) and any(each.is_incomplete for each in pair):
+                notes.insert(0, f"node {task.node} had no room for the output of some tasks, so it is missing")
+                has_gap |= pair[0].is_incomplete
             elif task.state is TaskState.PENDING and task.reason:
                 notes.append(f"pending. {task.reason}")
-        newest = max([task.id for task in rows.tasks], default=0)
-        cursor = LogCursor(offsets, newest, tuple(dict.fromkeys(notes))[:NOTES_MAX])
+        newest = max([before.newest_task, *[task.id for task in rows.tasks]])
+        cursor = LogCursor(offsets, newest, tuple(dict.fromkeys(notes))[:NOTES_MAX], has_gap)
         has_several = not arguments.task and (rows.is_service or rows.spec.count > 1)
         return Logs(tuple(output), cursor, not offsets and _has_ended(rows, arguments), has_several, call.is_current)
 
@@ -132,6 +144,11 @@ class LogApi:
             return await self._context.ask(node, "logs", ReadChunks(offsets), Chunks)
         except (AgentUnreachableError, RunnerUnavailableError):
             return {}
+
+
+def _has_run(task: Task) -> bool:
+    """Return whether a task's node has kept output for it. A short task can end before it is reported as running."""
+    return bool(task.started_wall_ms) or (task.exit is not None and task.exit.cause is Cause.EXITED)
 
 
 def _select(rows: WorkloadRows, arguments: ReadLogs) -> list[Task]:

@@ -152,6 +152,7 @@ class LogCursor(View, frozen=True):
     offsets: dict[int, tuple[int, int]] = {}  # of standard output and error, by task that may have more
     newest_task: int = 0  # a later one is read from its beginning
     notes: tuple[str, ...] = ()  # why tasks are pending, or their output is missing
+    has_gap: bool = False  # a note so far was about standard output that will never be read
 
 
 class Output(View, frozen=True):

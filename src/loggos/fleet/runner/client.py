@@ -85,7 +85,7 @@ class RunnerClient:
     async def read_log(self, task: int, stream: Literal["stdout", "stderr"], offset: int, size_max: int) -> LogChunk:
         """Return a task's output from `offset`. A negative offset counts from the end."""
         result = await self._call("read_log", task=task, stream=stream, offset=offset, size_max=size_max)
-        return LogChunk(result["offset"], b64decode(result["data"]), result["end"])
+        return LogChunk(result["offset"], b64decode(result["data"]), result["end"], result.get("is_incomplete", False))
 
     async def shut_down(self, grace_ms: int = SHUTDOWN_GRACE_MS) -> None:
         """End all tasks and the runner. This client starts no runner afterwards."""

@@ -92,6 +92,7 @@ class LogChunk:
     offset: int
     data: bytes
     end: int  # the offset after the last byte that the task has written
+    is_incomplete: bool = False  # the disk refused some of the stream, or the node has no output of the task
 
 
 class Runner(Protocol):

@@ -1,7 +1,8 @@
 """The output of tasks, in bounded space (F10).
 
 A stream is a few segments named `stdout.OFFSET`, where OFFSET counts the bytes before the segment. Segments are never renamed, so
-the runner reads them while a shim writes, and an offset stays valid across rotations.
+the runner reads them while a shim writes, and an offset stays valid across rotations. The empty file `stdout.dropped` records
+that the disk has refused some output.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class LogWriter:
     def write(self, data: bytes) -> bool:
         """Append `data`, and return whether that filled a segment."""
         has_filled = False
-        with suppress(OSError):
+        try:
             while data:
                 if self._file is None:
                     self._file = self._open_segment()
@@ -56,6 +57,9 @@ class LogWriter:
                     os.close(self._file)
                     self._file = None
                     has_filled = True
+        except OSError:
+            with suppress(OSError):  # an empty file needs no block, so a full disk usually accepts it
+                (self._directory / f"{self._stream}.dropped").touch(0o600)
         return has_filled
 
     def _open_segment(self) -> int:
@@ -71,7 +75,7 @@ def read_log(directory: Path, stream: str, offset: int, size_max: int) -> LogChu
     try:
         end = starts[-1] + (directory / f"{stream}.{starts[-1]}").stat().st_size
     except (IndexError, FileNotFoundError):
-        return LogChunk(0, b"", 0)
+        return LogChunk(0, b"", 0, _is_incomplete(directory, stream))
     offset = min(max(offset if offset >= 0 else end + offset, starts[0]), end)
     stop = offset + min(size_max, READ_BYTES_MAX)
     data = b""
@@ -84,7 +88,11 @@ def read_log(directory: Path, stream: str, offset: int, size_max: int) -> LogChu
             except FileNotFoundError:  # rotated away since the listing
                 if not data:
                     offset = following
-    return LogChunk(offset, data, end)
+    return LogChunk(offset, data, end, _is_incomplete(directory, stream))
+
+
+def _is_incomplete(directory: Path, stream: str) -> bool:
+    return os.path.exists(directory / f"{stream}.dropped") or not os.path.isdir(directory)
 
 
 def _size(directory: Path) -> int:

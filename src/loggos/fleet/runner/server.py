@@ -257,7 +257,7 @@ class Server:
             case "read_log":
                 directory = self._layout.output(int(request["task"]))
                 chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))
-                result = {"offset": chunk.offset, "data": b64encode(chunk.data).decode(), "end": chunk.end}
+                result = asdict(chunk) | {"data": b64encode(chunk.data).decode()}
             case unknown:
                 return {"error": f"it does not know the call {unknown!r}: drain the node and restart its runner"}
         return {"result": result}
