@@ -62,7 +62,7 @@ def set_secret(
     """
     value = _read_value(name, file)
     with fleet_client(cluster) as api:
-        secret = api.call("secret.set", name=name, value=value)
+        secret = api.call_through_election("secret.set", is_repeatable=False, name=name, value=value)
     if secret["protection"] == Protection.NONE:
         warn(_NOT_ENCRYPTED)
     if as_json:
@@ -100,5 +100,5 @@ def rm(name: SecretName, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: Json
     Example: loggos secret rm database
     """
     with fleet_client(cluster) as api:
-        removed = api.call("secret.remove", name=name)
+        removed = api.call_through_election("secret.remove", is_repeatable=False, name=name)
     print(json.dumps(removed) if as_json else escape_controls(f"Removed the secret {name}."))

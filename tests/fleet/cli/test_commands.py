@@ -45,7 +45,9 @@ def test_the_life_of_a_service(loggos, fleet):
     assert "Nothing is wrong" in loggos("fleet", "why", "life").out
     assert "did you mean life?" in loggos("fleet", "logs", "lfe", code=1).err
 
-    assert loggos("fleet", "stop", "life").out == "life: stopped\n" and "started one" in loggos("fleet", "logs", "life").out
+    *progress, result = loggos("fleet", "stop", "life").out.splitlines()
+    assert result == "life: stopped" and all(line.startswith("life: stopping; ") for line in progress)
+    assert "started one" in loggos("fleet", "logs", "life").out
     assert loggos("fleet", "stop", "life", "--remove").out == "life: removed\n"
     assert "life" not in [each["name"] for each in loggos("fleet", "ls", "--all", "--json").json["workloads"]]
 

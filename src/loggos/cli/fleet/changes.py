@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
 
 DEFAULT_TIMEOUT: Final = "10m"  # a build, and several start timeouts; a pending task could wait for ever
+_NOT_FOUND: Final = 404
 # The keys of a fleet file that set those fields of a specification that are named otherwise.
 _KEYS: Final = {
     "count": "replicas",
@@ -95,7 +96,9 @@ def _without_uploads(file: FleetFile) -> list[WorkloadSpec]:
 
 def _submit(api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], *, is_dry_run: bool) -> tuple[Applied, ...]:
     try:
-        result = api.call("fleet.apply", specs=specs, queues=file.queues, is_dry_run=is_dry_run)
+        result = api.call_through_election(
+            "fleet.apply", is_repeatable=False, specs=specs, queues=file.queues, is_dry_run=is_dry_run
+        )
     except OutcomeUnknown:
         result = api.call("fleet.apply", retry_s=OUTAGE_S, specs=specs, queues=file.queues, is_dry_run=is_dry_run)
     submission = msgspec.convert(result, Submission)
@@ -148,7 +151,7 @@ def scale(
     """
     timeout_s = _seconds(timeout)
     with fleet_client(cluster) as api:
-        result = api.call("fleet.scale", name=name, replicas=replicas)
+        result = api.call_through_election("fleet.scale", name=name, replicas=replicas)
         if result["autoscales"]:
             warn(f"{name} scales by itself, so this may not last: change min or max in its autoscale")
         if not as_json:
@@ -187,10 +190,11 @@ def revert(
     """
     timeout_s = _seconds(timeout)
     with fleet_client(cluster) as api:
-        applied = msgspec.convert(api.call("fleet.revert", name=name, revision=revision), Applied)
+        result = api.call_through_election("fleet.revert", is_repeatable=bool(revision), name=name, revision=revision)
+        applied = msgspec.convert(result, Applied)
         if not as_json:
             print(f"{name}: reverted to revision {applied.revision}")
-        is_service = msgspec.convert(api.call("fleet.show", name=name), Details).status.kind == "service"
+        is_service = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details).status.kind == "service"
         _finish(api, [applied], timeout_s, is_detached=detach or not is_service, as_json=as_json)
 
 
@@ -211,12 +215,10 @@ def stop(
     timeout_s = _seconds(timeout)
     names = list(dict.fromkeys(names))
     with fleet_client(cluster) as api:
-        for name in names if len(names) > 1 else ():
-            api.call("fleet.show", name=name)  # A mistyped name should stop nothing.
-        for name in names:
-            api.call("fleet.stop", name=name, is_removed=remove)
+        _request_stop(api, names, is_removed=remove)
         is_done: Callable[[Status], bool] = lambda status: not remove and status.state != "stopping"
-        remaining = [each for each in watch(api, [] if detach else names, is_done, timeout_s, None) if not is_done(each)]
+        progress = None if as_json else Progress(only_state="stopping")
+        remaining = [each for each in watch(api, [] if detach else names, is_done, timeout_s, progress) if not is_done(each)]
         unfinished = names if detach else [each.name for each in remaining]
         states = {name: "stopping" if name in unfinished else "removed" if remove else "stopped" for name in names}
         if as_json:
@@ -225,3 +227,14 @@ def stop(
             print(*[f"{name}: {state}" for name, state in states.items()], sep="\n")
         for status in remaining:
             _fail_with_causes(api, status, f"{status.name} is still stopping after --timeout", as_json)
+
+
+def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool) -> None:
+    for name in names:
+        api.call_through_election("fleet.show", name=name)  # A mistyped name should stop nothing.
+    for name in names:
+        try:
+            api.call_through_election("fleet.stop", name=name, is_removed=is_removed)
+        except AdminError as error:
+            if error.status != _NOT_FOUND:  # An attempt whose response was lost may have removed it.
+                raise

@@ -214,7 +214,9 @@ def logs(
     tail_bytes = 0 if lines is None else (lines + 1) * LINE_BYTES
     with fleet_client(cluster) as api:
         kept: dict[tuple[int, str], list[Output]] = {}
+        notes: dict[str, None] = {}
         for latest in _existing_output(api, name, task=task, run=run, tail_bytes=tail_bytes):
+            notes |= dict.fromkeys(latest.cursor.notes)
             for output in latest.output:
                 if lines is None:
                     printer.write(output, latest.has_several_tasks)
@@ -223,7 +225,7 @@ def logs(
         for pieces in kept.values():
             printer.write(_last_lines(pieces, lines or 0), latest.has_several_tasks)
         text.warn_if_stale(latest.is_current)
-        for note in latest.cursor.notes:
+        for note in notes:
             warn(note)
         for more in follow(api, name, latest.cursor, task=task, run=run) if is_following and not latest.is_finished else ():
             printer.write_all(more)

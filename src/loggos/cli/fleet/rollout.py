@@ -23,9 +23,13 @@ _FINAL: Final = (*GOOD, "failed", "reverted", "stopped", "stopping")
 
 
 class Progress:
-    """Prints states: on a terminal as a table that is redrawn, and elsewhere as one line for each change."""
+    """Prints states: on a terminal as a table that is redrawn, and elsewhere as one line for each change.
 
-    def __init__(self) -> None:
+    With `only_state`, the lines leave out other states, for a command that prints the result itself.
+    """
+
+    def __init__(self, only_state: str = "") -> None:
+        self._only_state = only_state
         self._shown: dict[str, str] = {}
         self._lines = 0  # of the table on the terminal
 
@@ -40,7 +44,7 @@ class Progress:
             return
         for name, *cells in rows:
             line = text.one_line(f"{name}: {'; '.join(filter(None, cells))}")
-            if self._shown.get(name) != line:
+            if self._shown.get(name) != line and self._only_state in ("", cells[0]):
                 self._shown[name] = line
                 print(line, flush=True)
 

@@ -114,7 +114,7 @@ def start(
     Example: loggos fleet start report
     """
     with fleet_client(cluster) as api:
-        number = api.call("fleet.start", name=name)["run"]
+        number = api.call_through_election("fleet.start", is_repeatable=False, name=name)["run"]
         if not detach:
             raise typer.Exit(follow_run(api, name, number, as_json=as_json))
         if as_json:
@@ -163,7 +163,7 @@ def _run(api: FleetClient, spec: WorkloadSpec, *, is_detached: bool, as_json: bo
 def submit(api: FleetClient, spec: WorkloadSpec, *, is_dry_run: bool = False) -> None:
     """Submit a task with a name of its own. If the outcome is unknown, that is repeated, which cannot run it twice."""
     try:
-        result = api.call("fleet.apply", specs=[spec], is_dry_run=is_dry_run)
+        result = api.call_through_election("fleet.apply", is_repeatable=False, specs=[spec], is_dry_run=is_dry_run)
     except OutcomeUnknown:
         result = api.call("fleet.apply", retry_s=OUTAGE_S, specs=[spec], is_dry_run=is_dry_run)
     for refusal in msgspec.convert(result, Submission).refusals:

@@ -236,7 +236,10 @@ def _start(api: FleetClient, specs: Sequence[WorkloadSpec]) -> None:
 
 
 def _apply(api: FleetClient, specs: Sequence[WorkloadSpec], *, is_dry_run: bool) -> None:
-    result = api.call("fleet.apply", retry_s=0 if is_dry_run else OUTAGE_S, specs=specs, is_dry_run=is_dry_run)
+    if is_dry_run:
+        result = api.call_through_election("fleet.apply", specs=specs, is_dry_run=True)
+    else:
+        result = api.call("fleet.apply", retry_s=OUTAGE_S, specs=specs)
     for refusal in msgspec.convert(result, Submission).refusals:
         raise InputError(f"--{refusal.key}: {refusal.reason}")
 

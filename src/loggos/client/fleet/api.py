@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import http.client
 import select
 import ssl
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 IDLE_S_MAX: Final = 5.0  # half of the time after which an agent closes an idle connection
 RETRY_PAUSE_S: Final = 0.25
+ELECTION_S: Final = 10.0  # enough for several elections; a cluster that needs longer has probably lost its quorum
 
 
 class FleetClient:
@@ -49,6 +51,7 @@ class FleetClient:
         self.profile = profile
         self.agents = list(agents)  # in the order in which they are tried
         self.has_connected = False  # until then, no call has had an effect
+        self.has_found_node = False  # that serves the fleet, or may once it has a leader
         self._nodes = split_cluster(self.cluster) if self.cluster or not agents else []
         self._context = profile.ssl_context() if profile is not None else None
         self._connection: http.client.HTTPConnection | None = None
@@ -87,6 +90,24 @@ class FleetClient:
                 deadline_s = deadline_s or time.monotonic() + retry_s
                 if time.monotonic() >= deadline_s:
                     raise
+            time.sleep(RETRY_PAUSE_S)
+
+    def call_through_election(self, route: str, /, *, is_repeatable: bool = True, **arguments: object) -> Any:
+        """Call `route`, and repeat that for up to ELECTION_S while the cluster has no leader. If no node runs, fail at once.
+
+        A call whose outcome is unknown is repeated only if it `is_repeatable`. This raises the same errors as `call`.
+        """
+        body = msgspec.json.encode(arguments)
+        deadline_s = None
+        unknown: OutcomeUnknown | None = None
+        while True:
+            try:
+                return self._call_any(route, body, CALL_TIMEOUT_S)
+            except (ConnectError, OutcomeUnknown) as error:
+                unknown = error if isinstance(error, OutcomeUnknown) else unknown
+                deadline_s = deadline_s or time.monotonic() + ELECTION_S
+                if not self.has_found_node or (unknown and not is_repeatable) or time.monotonic() >= deadline_s:
+                    raise unknown or error from None  # A later refusal does not show that an earlier attempt had no effect.
             time.sleep(RETRY_PAUSE_S)
 
     def _call_any(self, route: str, body: bytes, timeout_s: float) -> Any:
@@ -132,6 +153,7 @@ class FleetClient:
                 except WrongSecretError as error:
                     raise AdminError(str(error.strerror), http.client.UNAUTHORIZED) from None
                 except OSError as error:
+                    self.has_found_node |= error.errno == errno.EAGAIN
                     reasons[join_address(host, port)] = _describe(error)
 
     def _learn(self, agents: Sequence[str]) -> None:
@@ -165,7 +187,7 @@ class FleetClient:
         except (OSError, OutcomeUnknown, AdminError):
             connection.close()
             raise
-        self.has_connected = True
+        self.has_connected = self.has_found_node = True
         self._learn(hello["agents"])
         if self.profile is None:
             self._credentials = task_submit_token(self.cluster) or read_token(hello["token_file"], peer)
