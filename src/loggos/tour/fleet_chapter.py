@@ -33,8 +33,8 @@ from loggos.tour.screen import TourScreen
 
 ORDERS_PER_S: Final = 20.0  # even at twice this, the shop leaves most of two cores idle
 REPLICAS: Final = 2  # the API's minimum
-IDLE_S: Final = 2.0  # for samples without load
-LOAD_S: Final = 7.0  # at each of the two loads; the history's request rate is a mean over 5 s
+IDLE_S: Final = 3.0  # for two whole samples without load, from which the plan takes the API's idle use
+LOAD_S: Final = 7.0  # at each of the two loads; the plan needs five samples with requests
 POLL_S: Final = 0.1
 REPLACE_AFTER: Final = "1s"  # the default is long enough for a node to restart, which the tour has no time to wait for
 T = TypeVar("T")
@@ -111,14 +111,21 @@ class FleetChapter:
             self._customers.per_s = cost["predicted_requests_per_s"]
             start_s = int(time.time()) + 1
             time.sleep(LOAD_S)
-            query: dict[str, Any] = {"scope": "service", "names": ["api"], "metrics": ["cpu"], "start_s": start_s}
-            series = self._api.call("history.query", retry_s=TOUR_WAIT_S, **query)["series"]
+            self.history.measured = self._measure(start_s)
         self._customers.per_s = ORDERS_PER_S
-        if series and (cores := fmean(point["mean"] for point in series[0]["points"])):
-            phase = self.history.phases["double"]
-            answered = sum(phase.begin_s <= order.ended_s < phase.end_s for order in list(self._customers.orders))
-            self.history.measured = (answered / (phase.end_s - phase.begin_s), cores)
-            self._event(f"at twice the load, the API takes {cores:.3f} cores")
+        if self.history.measured is not None:
+            self._event(f"at twice the load, the API takes {self.history.measured[1]:.3f} cores")
+
+    def _measure(self, start_s: int) -> tuple[float, float] | None:
+        """Return the orders answered per second and the API's cores, both in the seconds sampled since Unix time `start_s`."""
+        query: dict[str, Any] = {"scope": "service", "names": ["api"], "metrics": ["cpu"], "start_s": start_s}
+        series = self._api.call("history.query", retry_s=TOUR_WAIT_S, **query)["series"]
+        cores = {point["time_s"]: point["mean"] for one in series for point in one["points"]}
+        if not any(cores.values()):
+            return None
+        began_unix_s = time.time() - self._now_s()
+        answered = sum(int(began_unix_s + order.ended_s) in cores for order in list(self._customers.orders))
+        return answered / len(cores), fmean(cores.values())
 
     def _update(self) -> None:
         with self._phase("update", "rolling update", "holder"):
