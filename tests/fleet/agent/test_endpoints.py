@@ -12,9 +12,12 @@ from loggos.client.fleet.service import Watcher, _PoolFollower
 from loggos.fleet.agent.endpoints import RETURN_S, VANISH_S, Endpoints, Watch
 from loggos.fleet.api.calls import Call
 from loggos.fleet.commands import Release, Report, Scale
+from loggos.fleet.history.sampler import Readings, Sampler
+from loggos.fleet.history.series import Key
 from loggos.fleet.table_rows import TaskState
-from loggos.protocols.service_watch import WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
+from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic
 from loggos.security.grants import ANONYMOUS, Principal
+from tests.fleet.capacity.recorded_shop import ANSWERED
 from tests.fleet.machine.world import World, service
 
 
@@ -201,6 +204,41 @@ async def test_traffic_is_counted_once_across_restarts_and_changes_of_agent(agen
     assert (await report("restarted", 2, 5))["api"].requests == 15
     await agent.settle(VANISH_S)
     assert agent.endpoints.traffic() == {}
+
+
+@with_agent
+async def test_a_sample_has_the_requests_of_its_own_interval(agent):
+    """A proxy that was idle is in its longest poll when the load begins, and can report only between polls."""
+    answered = 0
+
+    async def proxy():
+        index = 0
+        while True:
+            index = (await agent.watch(index=index, traffic={"api": Traffic(answered)}, wait_ms=WAIT_MS_MAX)).index
+
+    agent.spawn(proxy())
+    for _ in range(3):
+        await agent.settle()
+    sampler = Sampler(1)
+    rates = []
+    for count in (0, *ANSWERED):
+        answered += count
+        await agent.settle(1)
+        traffic = await agent.endpoints.collect_traffic(timeout_s=60)
+        rates.append(sampler.sample(Readings(agent.now_s, None, [], [], traffic)).values.get(Key("service", "api", "requests")))
+    assert rates == [None, *ANSWERED]
+
+
+@with_agent
+async def test_a_sample_ends_no_poll_of_a_pool_and_does_without_a_silent_proxy(agent):
+    for requests in 0, 7:
+        await agent.watch("proxy", sequence=1 + bool(requests), traffic={"api": Traffic(requests)})
+    poll = agent.spawn(agent.watch("pool", index=(await agent.watch("pool")).index, wait_ms=WAIT_MS_MAX))
+    await agent.settle()
+    assert await agent.endpoints.collect_traffic(timeout_s=0.01) == {"api": Traffic(7)}
+    await agent.settle()
+    await agent.settle()
+    assert not poll.done()
 
 
 @with_agent

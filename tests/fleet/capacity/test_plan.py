@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,7 @@ from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key
 from loggos.fleet.workloads import Autoscale, Signal
 from loggos.planner.report import html, markdown
+from tests.fleet.capacity import recorded_shop
 from tests.fleet.capacity.months import COST_S, FIRST_DAY, IDLE_CORES, tables, usage
 
 
@@ -110,20 +112,25 @@ def test_the_cost_of_a_request_is_separated_from_idle_use() -> None:
     assert cost.predicted_low < IDLE_CORES + COST_S * cost.predicted_requests_per_s < cost.predicted_high
 
 
-def sampled(load: list[float]) -> Usage:
-    """A sample each second: 3 s of starting at a whole core, then `load`, whose rates are means over 5 s."""
+def each_second(**metrics: Sequence[float]) -> Usage:
     found = usage(0)
     found.sample_s = 1
-    load = [0, 0, 0, *load]
-    for at, rate in enumerate(load):
-        values = {
-            "requests": sum(load[max(at - 4, 0) : at + 1]) / 5,
-            "cpu": 1 if at < 3 else 0.1 + 0.01 * rate,
-            "replicas": at >= 3,
-        }
-        for metric, value in values.items():
-            found.recent.setdefault(Key("service", "api", metric), []).append(Point(at, value, value, 1, 1))
+    for metric, values in metrics.items():
+        found.recent[Key("service", "api", metric)] = [Point(at, value, value, 1, 1) for at, value in enumerate(values)]
     return found
+
+
+def sampled(load: list[float]) -> Usage:
+    """A sample each second: 3 s of starting at a whole core, then `load`."""
+    cpu = [0.1 + 0.01 * rate for rate in load]
+    return each_second(requests=[0, 0, 0, *load], cpu=[1, 1, 1, *cpu], replicas=[0, 0, 0] + [1] * len(load))
+
+
+def test_the_recorded_shop_is_charged_only_the_idle_use_that_it_had() -> None:
+    recorded = each_second(requests=recorded_shop.ANSWERED, cpu=recorded_shop.CORES, replicas=recorded_shop.REPLICAS)
+    cost = request_cost(recorded, "api", 2)
+    assert cost is not None and cost.is_fitted and cost.idle_cores < 0.02
+    assert (cost.requests_per_s, cost.cpu_ms_per_request) == pytest.approx((20, 12.5), rel=0.1)
 
 
 def test_seconds_of_samples_are_enough_and_the_start_is_left_out() -> None:

@@ -19,7 +19,7 @@ def replica(task, restarts=0, spec=None):
 
 
 def test_tasks_add_up_by_service_and_starting_does_not_count_as_serving():
-    sampler = Sampler(1, 10)
+    sampler = Sampler(1)
     first = sampler.sample(Readings(0, None, [replica(1), replica(2)], [Usage(1, 5_000, 10), Usage(2, 0, 10)], {}))
     assert Key("service", "api", "cpu") not in first.values
     tasks = [replica(1), replica(2, restarts=1), replica(3), replica(4, spec=batch("run-x", is_temporary=True))]
@@ -32,14 +32,14 @@ def test_tasks_add_up_by_service_and_starting_does_not_count_as_serving():
 
 
 def test_a_silent_runner_gives_no_cpu_rather_than_zero_or_a_spike():
-    sampler = Sampler(1, 10)
+    sampler = Sampler(1)
     for at_s, usage in enumerate(([Usage(1, 0, 1)], None, [Usage(1, 900_000, 1)])):
         sample = sampler.sample(Readings(10 * at_s, None, [replica(1)], usage, {}))
         assert Key("service", "api", "cpu") not in sample.values and not sample.serving_cpu
 
 
 def test_traffic_becomes_rates_and_the_latencies_of_the_interval():
-    sampler = Sampler(1, 10)
+    sampler = Sampler(1)
     sampler.sample(Readings(0, None, [], [], {"api": Traffic(100, 0, 0, {80: 100})}))
     sample = sampler.sample(Readings(10, None, [], [], {"api": Traffic(300, 10, 25_000_000, {80: 290, 90: 10})}))
     assert [sample.values[Key("service", "api", metric)] for metric in ("requests", "errors", "in_flight")] == [20, 1, 2.5]
@@ -47,7 +47,7 @@ def test_traffic_becomes_rates_and_the_latencies_of_the_interval():
 
 
 def test_a_restart_of_the_data_process_is_a_gap_and_a_repeated_report_keeps_its_rate():
-    sampler = Sampler(1, 1)
+    sampler = Sampler(1)
     key = Key("topic", "orders", "records_in")
     reports = [(0, 50, 1), (1, 60, 1), (1, 60, 1), (3, 2, 2), (4, 5, 2)]
     readings = [Reading(at_s, {}, {key: count}, epoch) for at_s, count, epoch in reports]

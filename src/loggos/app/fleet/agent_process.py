@@ -98,7 +98,7 @@ class AgentProcess(NodeChild):
         from loggos.fleet.agent.endpoints import Endpoints
 
         endpoints = next(component for component in components if isinstance(component, Endpoints))
-        history = history_components(agent, self.private_directory, endpoints.traffic, self.code_store)
+        history = history_components(agent, self.private_directory, endpoints.collect_traffic, self.code_store)
         return [*history, self._secret_store, CodeApi(self.code_store, self.private_directory)]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:

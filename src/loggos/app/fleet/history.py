@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -40,7 +40,7 @@ OFFLINE_PARTITIONS: Final = "loggos_streams_offline_partitions"
 
 
 def history_components(
-    agent: AgentContext, directory: Path, traffic: Callable[[], Mapping[str, Traffic]], files: CodeStore
+    agent: AgentContext, directory: Path, traffic: Callable[[], Awaitable[Mapping[str, Traffic]]], files: CodeStore
 ) -> list[object]:
     """Build the components that record and serve the history, and scale by it. `directory` is the agent's own."""
     recorder = Recorder(agent, directory, traffic, DataMetrics(agent).latest)

@@ -5,10 +5,15 @@ Each agent speaks for its own watchers only. The controller stops the task when 
 
 Watchers are kept in memory. So an agent that has just started releases nothing until its watchers have had time to come back.
 They may have moved to another agent instead, which then withdraws its own release.
+
+A proxy reports its traffic with each call, and so not during a poll. Before a sample, the agent ends the proxies' polls and waits
+for their next calls. Otherwise requests would be counted up to a whole poll later than the CPU that they used.
 """
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Annotated, Final
@@ -35,6 +40,7 @@ VANISH_S: Final = 5.0  # from a reply until a watcher that has not called again 
 MOVE_S: Final = 4.0  # from the end of its poll until a watcher whose reply was lost has given up and called another agent
 RECHECK_S: Final = 1.0  # while a task is unreleased, for watchers that vanish and proposals that fail
 IDLE_S: Final = 60.0
+REPORT_S: Final = 0.2  # for the proxies' calls before a sample; less than the autoscaler waits for that sample
 WATCHERS_MAX: Final = 1_000  # each holds a connection, and costs a listing for each change
 HOLDING_MAX: Final = 10_000  # tasks in one report, which is more than a fleet has
 BUCKET_MAX: Final = 400  # of latencies; it stands for decades
@@ -63,6 +69,7 @@ class _Watcher:
     vanishes_s: float = inf
     sent: Listing | None = None
     sent_draining: list[int] = field(default_factory=list)
+    next_call: asyncio.Future[None] | None = None  # from when a sample asks for that call until it arrives
 
     def holds(self, task: Task) -> bool:
         """Return whether the watcher has a request on a draining task, or may still send one."""
@@ -78,6 +85,7 @@ class Endpoints:
         self._cluster_id = f"{cluster_id:x}"
         self._watchers: dict[str, _Watcher] = {}
         self._traffic: dict[str, Traffic] = {}
+        self._proxy_polls: dict[asyncio.Timeout, None] = {}  # each ends a poll's wait when it is rescheduled
         self._releasing: dict[int, None] = {}  # the tasks whose Release is in flight
         self._releases_from_s = self._now_s() + RETURN_S
         self.routes: Routes = {WATCH_ROUTE: Route(FleetRight.USER, Watch, self._watch)}
@@ -88,6 +96,21 @@ class Endpoints:
         self._forget_vanished()
         reported = {name: None for watcher in self._watchers.values() for name in watcher.call.traffic}
         return {name: self._traffic[name] for name in reported if name in self._traffic}
+
+    async def collect_traffic(self, timeout_s: float = REPORT_S) -> dict[str, Traffic]:
+        """Have the proxies report, and return `traffic`. A report that takes over `timeout_s` counts towards the next result."""
+        self._forget_vanished()
+        calls = []
+        for watcher in self._watchers.values():
+            if watcher.call.traffic:
+                watcher.next_call = asyncio.get_running_loop().create_future()
+                calls.append(watcher.next_call)
+        for poll in self._proxy_polls:
+            if not poll.expired():
+                poll.reschedule(0)
+        if calls:
+            await asyncio.wait(calls, timeout=timeout_s)
+        return self.traffic()
 
     def _now_s(self) -> float:
         return self._context.env.clock.monotonic()
@@ -104,14 +127,24 @@ class Endpoints:
                 draining = [task.id for task in self._release_drained() if call.service in ("", task.workload)]
                 listing = self._listing(call.service, is_live=caller.is_current and self._context.is_in_touch)
                 left_s = deadline_s - self._now_s()
-                if left_s <= 0 or _has_news(watcher, listing, draining):
+                if left_s <= 0 or watcher.next_call is not None or _has_news(watcher, listing, draining):
                     watcher.sent = listing
                     watcher.sent_draining = draining
                     return listing
-                await self._context.changed(left_s)
+                await (self._wait_as_proxy(left_s) if call.traffic else self._context.changed(left_s))
         finally:
             if watcher.call is call:
                 watcher.vanishes_s = max(self._now_s() + VANISH_S, deadline_s + MOVE_S)
+
+    async def _wait_as_proxy(self, timeout_s: float) -> None:
+        """Wait for a change of the fleet, or for `collect_traffic`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as poll:
+                self._proxy_polls[poll] = None
+                try:
+                    await self._context.changed(timeout_s)
+                finally:
+                    del self._proxy_polls[poll]
 
     def _record(self, call: Watch) -> _Watcher:
         self._forget_vanished()
@@ -126,6 +159,9 @@ class Endpoints:
         self._count(call.traffic, watcher.call.traffic if call.sequence == watcher.call.sequence + 1 else call.traffic)
         watcher.call = call
         watcher.vanishes_s = inf
+        if watcher.next_call is not None:
+            watcher.next_call.set_result(None)
+            watcher.next_call = None
         if call.is_leaving:
             del self._watchers[call.watcher]
         return watcher

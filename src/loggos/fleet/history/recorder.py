@@ -39,14 +39,14 @@ Result = TypeVar("Result")
 class Recorder:
     """Samples the node into a database in `directory`.
 
-    `traffic` returns the proxies' counters, and `data` the latest reading of the data process, if there is a recent one.
+    `traffic` collects the proxies' counters, and `data` returns the latest reading of the data process, if it is recent.
     """
 
     def __init__(
         self,
         context: AgentContext,
         directory: Path,
-        traffic: Callable[[], Mapping[str, Traffic]],
+        traffic: Callable[[], Awaitable[Mapping[str, Traffic]]],
         data: Callable[[], Reading | None],
     ) -> None:
         self._context = context
@@ -84,7 +84,7 @@ class Recorder:
 
     async def _run(self) -> None:
         env = self._context.env
-        sampler = Sampler(self._context.config.id, self._sample_s)
+        sampler = Sampler(self._context.config.id)
         readings = await self._read()
         self._latest = (readings.at_s, sampler.sample(readings))
         while True:
@@ -100,6 +100,7 @@ class Recorder:
         if self._host is None or self._host.done():
             now_s = context.env.clock.monotonic()
             self._host = context.env.loop.run_in_executor(None, read_host, node, self._directory, now_s)
+        traffic = await self._traffic()  # just before the CPU, so that the rates of both are over the same time
         try:
             async with asyncio.timeout(SOURCE_TIMEOUT_S):
                 usage = await context.runner.usage()
@@ -111,7 +112,7 @@ class Recorder:
         held.update({one.task: task for one in usage or () if (task := machine.tasks.get(one.task)) and task.node == node})
         tasks = [(task, machine.spec_of(task)) for task in held.values()]
         row = machine.nodes.get(node)
-        readings = Readings(at_s, row.offer if row else None, tasks, usage, self._traffic(), None, self._data())
+        readings = Readings(at_s, row.offer if row else None, tasks, usage, traffic, None, self._data())
         await asyncio.wait([self._host], timeout=SOURCE_TIMEOUT_S)
         return readings._replace(host=self._host.result()) if self._host.done() else readings
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from math import ceil
 from typing import Final, NamedTuple
 
 from loggos.fleet.history.series import TEMPORARY, Histogram, Key, Sample
@@ -13,7 +12,6 @@ from loggos.fleet.table_rows import NodeOffer, Task, TaskState
 from loggos.fleet.workloads import Kind, WorkloadSpec
 from loggos.protocols.service_watch import Traffic
 
-TRAFFIC_SPAN_MIN_S: Final = 5  # proxies report once a second, so a rate over a shorter time would count one report or two
 _MIB: Final = 1 << 20
 
 
@@ -60,14 +58,13 @@ class _Rates:
 
 
 class Sampler:
-    """Makes the samples of `node`, one every `sample_s`. The first has no rates."""
+    """Makes the samples of `node`. The first has no rates."""
 
-    def __init__(self, node: int, sample_s: int) -> None:
+    def __init__(self, node: int) -> None:
         self._node = str(node)
         self._last: Readings | None = None
         self._host = _Rates()
         self._data = _Rates()
-        self._traffic: deque[tuple[float, Mapping[str, Traffic]]] = deque(maxlen=ceil(TRAFFIC_SPAN_MIN_S / sample_s))
 
     def sample(self, now: Readings) -> Sample:
         """Return the sample for the time since the previous readings."""
@@ -119,18 +116,19 @@ class Sampler:
 
     def _add_traffic(self, values: dict[Key, float], now: Readings) -> dict[str, Histogram]:
         """Add the rates of the proxies' counters, and return the latencies of the requests since the previous sample."""
+        last = self._last
+        if last is None:
+            return {}
+        span_s = now.at_s - last.at_s
         latency = {}
         for name, traffic in now.traffic.items():
-            earlier = [(at_s, counts[name]) for at_s, counts in self._traffic if name in counts]
-            if earlier:
-                span_s = now.at_s - earlier[0][0]
-                added = traffic.since(earlier[0][1])
+            if name in last.traffic:
+                added = traffic.since(last.traffic[name])
                 values[Key("service", name, "requests")] = added.requests / span_s
                 values[Key("service", name, "errors")] = added.errors / span_s
                 values[Key("service", name, "in_flight")] = added.busy_us / 1e6 / span_s
-                if recent := traffic.since(earlier[-1][1]).latency:
-                    latency[name] = recent
-        self._traffic.append((now.at_s, now.traffic))
+                if added.latency:
+                    latency[name] = added.latency
         return latency
 
 

@@ -16,7 +16,6 @@ import numpy as np
 from loggos.app.fleet.capacity.usage import HOUR_S, Points, Usage
 from loggos.base.errors import InputError
 from loggos.fleet.history.forecasts import DAY_S
-from loggos.fleet.history.sampler import TRAFFIC_SPAN_MIN_S
 from loggos.fleet.history.series import Key
 from loggos.planner.fit.service_demands import fit_demands
 
@@ -96,10 +95,4 @@ def _steps(history: Points, name: str, step_s: int, since_s: int) -> list[_Step]
             if count > replicas.get(time_s - step_s, 0) + 0.5:
                 for starting_s in range(time_s, time_s - START_S - 1, -step_s):
                     cpu.pop(starting_s, None)
-    steps = []
-    for time_s, rate in requests.items():
-        if time_s >= since_s and time_s in cpu:
-            # A request rate is the mean over the last few seconds, so the CPU must be the mean over the same time.
-            span = [cpu[at_s] for at_s in range(time_s, time_s - TRAFFIC_SPAN_MIN_S, -step_s) if at_s in cpu]
-            steps.append(_Step(rate, sum(span) / len(span)))
-    return steps
+    return [_Step(rate, cpu[time_s]) for time_s, rate in requests.items() if time_s >= since_s and time_s in cpu]
