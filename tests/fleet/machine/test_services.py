@@ -12,7 +12,7 @@ from loggos.base.events import NodeDrainChanged, NodeRemoved, NodeReplaced
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.bounds import BACKOFF_MAX_MS
-from loggos.fleet.commands import Adopt, Apply, Explain, Revert, Scale, SetSecret, Stop
+from loggos.fleet.commands import Adopt, Apply, Explain, Report, Revert, Scale, SetSecret, Stop
 from loggos.fleet.controller.commands import Lose
 from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
 from loggos.fleet.table_rows import Cause, RolloutState, TaskState
@@ -381,3 +381,12 @@ def test_a_slow_build_does_not_use_up_the_time_of_the_replicas_that_wait_for_roo
     world.pass_time(TIMING.start_ms)
     world.run(15)
     assert revisions(world) == [2, 2] and not world.workload().failed
+
+
+def test_more_replicas_for_an_overloaded_service_are_not_reverted() -> None:
+    world = started(count=2)
+    world.hosts[1].adopts = False  # so that it does not report its replica as ready again
+    world.do(Report(1, world.hosts[1].epoch, 1, pid=1, health="it did not answer within 2 s"))
+    world.run(25)
+    world.apply(service(count=3), ticks=3)
+    assert (world.workload().rollout, shown(world)) == (RolloutState.DONE, ("degraded", 2, 3, 0))

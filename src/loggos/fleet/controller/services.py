@@ -73,6 +73,9 @@ class ServicePlanner:
         """Decide the next step for a service that is not stopped."""
         replicas = Replicas(step)
         workload = step.workload
+        if workload.rollout is RolloutState.ROLLING and self.is_only_rescaled(step, replicas):
+            step.change_workload(FinishRollout(workload.name, workload.term))
+            return
         if workload.rollout is RolloutState.ROLLING and (failure := self.rollout_failure(step, replicas)):
             step.change_workload(FailRollout(workload.name, workload.term, failure))
             return
@@ -231,6 +234,14 @@ class ServicePlanner:
                 return
 
     # --- the end of a rollout ------------------------------------------------------------------------------------------------
+
+    def is_only_rescaled(self, step: Step, replicas: Replicas) -> bool:
+        """Return whether a rollout only changes the number of proven replicas. A revert would not help those that are unready."""
+        workload, revisions = step.workload, step.machine.revisions
+        if not workload.stable or any(map(replicas.is_outdated, step.tasks)):
+            return False
+        stable, current = revisions[workload.name, workload.stable], revisions[workload.name, workload.revision]
+        return stable.stands_for(current) and any(task.revision != current.number for task in replicas.good)
 
     def is_rolled_out(self, step: Step, replicas: Replicas) -> bool:
         """Return whether all wanted replicas are ready, and no other revision is left on a live node."""
