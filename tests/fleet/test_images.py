@@ -14,7 +14,17 @@ import pytest
 from loggos.fleet.images.archive import ImageError, host_platform
 from loggos.fleet.images.bundle import UNUSED_KEPT, ensure_bundle
 from loggos.fleet.images.rootfs import RootFileSystem
-from tests.fleet.image_archives import directory, docker_members, entry, hard_link, oci_members, symlink, tar_of, write_archive
+from tests.fleet.image_archives import (
+    digest_of,
+    directory,
+    docker_members,
+    entry,
+    hard_link,
+    oci_members,
+    symlink,
+    tar_of,
+    write_archive,
+)
 
 ACCOUNTS = [entry("etc/passwd", b"shop:x:1234:99::/srv:/bin/sh\n"), entry("etc/group", b"staff:x:50:\n")]
 
@@ -51,6 +61,22 @@ def test_layers_add_replace_and_remove(tmp_path, members_of):
 
 def test_a_layer_of_no_bytes_and_an_index_without_manifests_are_accepted(tmp_path):
     root, _ = unpack(tmp_path, docker_members([[entry("a")], b""]) | {"index.json": b'{"manifests": null}'})
+    assert names_in(root) == ["a"]
+
+
+def test_blobs_of_unknown_media_types_are_not_parsed(tmp_path):
+    """The image specification requires this of an index's entries and of a manifest's configuration."""
+    members = oci_members([[entry("a")]])
+
+    def blob(data, media_type):
+        members[f"blobs/{digest_of(data).replace(':', '/')}"] = data
+        return {"mediaType": media_type, "digest": digest_of(data)}
+
+    notes = blob(b"<notes/>", "application/xml")
+    artifact = blob(json.dumps({"config": notes, "layers": []}).encode(), "application/vnd.oci.image.manifest.v1+json")
+    (image,) = json.loads(members["index.json"])["manifests"]
+    manifests = [notes, artifact, image | {"mediaType": "application/vnd.oci.image.index.v1+json"}]
+    root, _ = unpack(tmp_path, members | {"index.json": json.dumps({"manifests": manifests}).encode()})
     assert names_in(root) == ["a"]
 
 

@@ -27,6 +27,14 @@ LAYERS_MAX: Final = 256  # Docker allows 127
 
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 _EMPTY_DIFF_ID: Final = f"sha256:{hashlib.sha256().hexdigest()}"
+_KNOWN_TYPES: Final = (
+    "application/vnd.oci.image.index.v1+json",
+    "application/vnd.oci.image.manifest.v1+json",
+    "application/vnd.oci.image.config.v1+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+    "application/vnd.docker.container.image.v1+json",
+)
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"
 
@@ -65,6 +73,11 @@ def _platform_of(values: dict[str, Any]) -> str:
 
 def _blob_name(digest: str) -> str:
     return f"blobs/{digest.replace(':', '/')}"
+
+
+def _is_known(descriptor: dict[str, Any]) -> bool:
+    """Return whether a blob may be parsed. Other media types must be ignored (the OCI image specification, "Image Index")."""
+    return not descriptor.get("mediaType") or descriptor["mediaType"] in _KNOWN_TYPES
 
 
 class _VerifyingReader:
@@ -148,13 +161,13 @@ class ImageArchive:
     def _oci_images(self, index: dict[str, Any], depth: int) -> Iterator[Image]:
         if depth >= INDEX_DEPTH_MAX or len(index["manifests"]) > MANIFESTS_MAX:
             raise ImageError("its index is too large or too deeply nested")
-        for digest in dict.fromkeys(descriptor["digest"] for descriptor in index["manifests"]):
+        for digest in dict.fromkeys(descriptor["digest"] for descriptor in index["manifests"] if _is_known(descriptor)):
             if _blob_name(digest) not in self._members:
                 continue  # `docker save` lists all platforms, but includes only those that were pulled
             manifest = self._json(_blob_name(digest), digest)
             if "manifests" in manifest:
                 yield from self._oci_images(manifest, depth + 1)
-            elif _blob_name(named := manifest["config"]["digest"]) in self._members:
+            elif _is_known(manifest["config"]) and _blob_name(named := manifest["config"]["digest"]) in self._members:
                 configuration = self._json(_blob_name(named), named)
                 if configuration.get("os", "unknown") != "unknown":  # not a signature or an attestation
                     yield _image(configuration, [(_blob_name(blob["digest"]), blob["digest"]) for blob in manifest["layers"]])
