@@ -8,22 +8,25 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from loggos.fleet.runner.processes import descendants, send_signal
-from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
+from tests.fleet.image_archives import busybox_layer, entry, oci_members, write_archive
 from tests.fleet.runner.harness import eventually, is_running, may_run_containers
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(not may_run_containers(), reason="cannot run containers with runc")]
 
 
-@pytest.fixture(scope="module")
-def image(tmp_path_factory):
-    """The fields of a launch in the image."""
-    folder = tmp_path_factory.mktemp("image")
-    script = 'id -u; pwd; echo "$A $B $HOME"; cat "$LOGGOS_SECRETS/key" index.html; ls /usr; exit 3'
-    settings = {"Entrypoint": ["sh", "-c"], "Cmd": [script], "Env": ["A=image", "B=image"], "WorkingDir": "/srv", "User": "shop"}
-    archive = write_archive(folder / "image.tar", oci_members([busybox_layer()], **settings))
+def launch_fields(folder, layers, **settings):
+    archive = write_archive(folder / "image.tar", oci_members(layers, **settings))
     bundle = str(folder / "cache" / "bundle")
     prepare = (sys.executable, "-m", "loggos.fleet.images", str(archive), bundle)
     return {"bundle": bundle, "prepare": prepare, "prepare_environment": {"PYTHONPATH": os.environ.get("PYTHONPATH", "")}}
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory):
+    """The fields of a launch in the image."""
+    script = 'id -u; pwd; echo "$A $B $HOME"; cat "$LOGGOS_SECRETS/key" index.html; ls /usr; exit 3'
+    settings = {"Entrypoint": ["sh", "-c"], "Cmd": [script], "Env": ["A=image", "B=image"], "WorkingDir": "/srv", "User": "shop"}
+    return launch_fields(tmp_path_factory.mktemp("image"), [busybox_layer()], **settings)
 
 
 def test_the_image_s_settings_apply(runner, image):
@@ -60,6 +63,21 @@ def test_a_fleet_file_deploys_an_image(fleet, tmp_path):
 def test_a_container_s_changes_do_not_reach_the_image(runner, image):
     runner.ended(runner.start("echo changed > new", **image))
     assert os.listdir(f"{image['bundle']}/rootfs/srv") == ["index.html"]
+
+
+def test_the_image_s_files_in_tmp_are_not_hidden(runner, tmp_path):
+    fields = launch_fields(tmp_path, [busybox_layer(), [entry("tmp/app/data", b"kept\n")]], WorkingDir="/tmp/app")
+    task = runner.start("cat data", **fields)
+    assert runner.ended(task).code == 0, runner.output(task, "stderr")
+    assert runner.lines(task) == ["kept"]
+
+
+def test_the_host_s_files_are_mounted_with_every_restriction(runner, image):
+    """Without root, a mount may not lose a flag of its source, such as the nosuid of /run, which has resolv.conf (umoci#236)."""
+    task = runner.start("cat /proc/mounts", **image)
+    assert runner.ended(task).code == 0
+    (secrets,) = [row for row in map(str.split, runner.lines(task)) if row[1].endswith("/secrets")]
+    assert {"ro", "nosuid", "nodev", "noexec"} <= set(secrets[3].split(","))
 
 
 def test_a_missing_program_is_named(runner, image):

@@ -1,4 +1,4 @@
-"""Runs a task in a container of an unpacked image (fleet/images.py), through runc and with the host's network.
+"""Runs a task in a container of an unpacked image (fleet/images/), through runc and with the host's network.
 
     shim -> keeper -> runc -> the image's command
 
@@ -62,16 +62,22 @@ def _mount(source: str, target: Path | str, kind: str, flags: int, options: str 
     checked(result, f"mount {target} for a container")
 
 
-def _mounts(secrets: Path, is_root: bool) -> list[dict[str, Any]]:
+def _has_files_in_tmp(root: Path) -> bool:
+    directory = root / "tmp"
+    return not directory.is_symlink() and directory.is_dir() and bool(os.listdir(directory))
+
+
+def _mounts(secrets: Path, is_root: bool, keeps_tmp: bool) -> list[dict[str, Any]]:
     restricted = ["nosuid", "nodev", "noexec"]
+    bound = ["bind", "ro", *restricted]  # in a user namespace, a mount that lacks a restriction of its source is refused
     rows = [
         ("/proc", "proc", "proc", restricted),
         ("/dev", "tmpfs", "tmpfs", ["nosuid", "mode=755", "size=1m"]),
         ("/dev/pts", "devpts", "devpts", ["nosuid", "noexec", "newinstance", "ptmxmode=0666"]),
         ("/dev/shm", "tmpfs", "shm", [*restricted, "mode=1777"]),
-        ("/tmp", "tmpfs", "tmpfs", ["nosuid", "nodev", "mode=1777"]),
+        *([] if keeps_tmp else [("/tmp", "tmpfs", "tmpfs", ["nosuid", "nodev", "mode=1777"])]),
         *([("/sys", "sysfs", "sysfs", [*restricted, "ro"])] if is_root else []),  # only the network's owner may mount it
-        *((path, "bind", path, ["bind", "ro"]) for path in (*_HOST_FILES, str(secrets)) if os.path.exists(path)),
+        *((path, "bind", path, bound) for path in (*_HOST_FILES, str(secrets)) if os.path.exists(path)),
     ]
     return [dict(zip(("destination", "type", "source", "options"), row, strict=True)) for row in rows]
 
@@ -172,13 +178,14 @@ class Container:
         _mount("none", "/", "", _MS_ALL_PRIVATE)
         _mount("proc", "/proc", "proc", _MS_RESTRICTED)
         for _, _, point in cgroup_mounts():
-            _mount("none", point, "", _MS_REMOUNT_READ_ONLY | _MS_RESTRICTED)
+            if os.path.isdir(point):  # runc cannot reach one that is covered, or is in another user's directory, either
+                _mount("none", point, "", _MS_REMOUNT_READ_ONLY | _MS_RESTRICTED)
         overlay = self._writable_root()
         configuration = {
             "ociVersion": "1.0.2",
             "process": process,
             "root": {"path": str(overlay or self._bundle / ROOT_DIRECTORY), "readonly": overlay is None},
-            "mounts": _mounts(self._secrets, self._is_root),
+            "mounts": _mounts(self._secrets, self._is_root, keeps_tmp=overlay is not None and _has_files_in_tmp(overlay)),
             "linux": {
                 "namespaces": [{"type": kind} for kind in ("pid", "ipc", "uts", "mount")],
                 "maskedPaths": _MASKED,
