@@ -25,7 +25,7 @@ from loggos.base.limits import METRICS_AGE_MS_MAX, PROCESS_STOP_MS
 from loggos.base.state_machine import TableOutcomeCodec
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metrics import Metric
-from loggos.node.registrations.messages import MetricsReport, decode
+from loggos.node.registrations.messages import MetricsReport, concerns_process, decode
 from loggos.node.registrations.state_machine import LEVEL as REGISTRATIONS_LEVEL
 from loggos.node.registrations.state_machine import MEMBERS, RegistrationState
 from loggos.node.registrations.supervisor import ProcessSupervisor
@@ -78,7 +78,15 @@ class ChildrenService(NodeService):
         codecs: dict[int, OutcomeCodec] = {MEMBERS: TableOutcomeCodec(), USERS: TableOutcomeCodec(), COORDINATION: CODEC}
         codecs[BACKUPS] = TableOutcomeCodec()
         codecs.update({service.machine.ID: TableOutcomeCodec() for service in self._served})
-        self._server = LogServer(context.env, replica, codecs, codecs, cluster=context.config.cluster, log=context.log)
+        self._server = LogServer(
+            context.env,
+            replica,
+            codecs,
+            codecs,
+            cluster=context.config.cluster,
+            log=context.log,
+            message_filters={MEMBERS: concerns_process},
+        )
         detector = self._members.failure_detector
         self._supervisors = {
             kind: ProcessSupervisor(context.env, detector, kind, child_process, partial(self._arguments, kind), context.log)

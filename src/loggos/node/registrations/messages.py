@@ -51,3 +51,15 @@ def decode(message: bytes) -> MemberMessage | None:
     except msgspec.MsgspecError:
         return None
     return decoded
+
+
+def concerns_process(message: bytes, kind: str) -> bool:
+    """Return whether a node should relay a message to its child process `kind`. Each relayed message wakes that process.
+
+    Heartbeats are for the failure detector, and an acknowledgement is for the process that it names. The agent records the
+    metrics that another process reports.
+    """
+    decoded = decode(message)
+    if isinstance(decoded, LeaseAck):
+        return decoded.kind == kind
+    return isinstance(decoded, MetricsReport) and decoded.kind != kind

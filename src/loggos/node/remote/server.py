@@ -147,8 +147,9 @@ class _Relay:
 
     def on_peer_message(self, sender: NodeId, message: bytes) -> None:
         """Pass a message from another node's service on to the child processes that keep a copy of this state machine."""
+        concerns = self._server.message_filters.get(self._machine)
         for connection in list(self._server.subscribers.values()):
-            if connection.mirrors(self._machine):
+            if connection.mirrors(self._machine) and (concerns is None or concerns(message, connection.opened.name)):
                 connection.post(frame(RemoteFrameType.PEER_MESSAGE, bytes((self._machine, sender)), message))
 
 
@@ -156,6 +157,7 @@ class LogServer:
     """Serves the replicated log of the state machines `machines` to this node's child processes, over a local socket.
 
     `codecs` serialise each state machine's results. Create it before the log replica starts, then `await start(path)`.
+    `message_filters` decide, by state machine, whether a peer message is relayed to the child with a given name.
     """
 
     state_turn_ms = REMOTE_STATE_TURN_MS
@@ -169,6 +171,7 @@ class LogServer:
         *,
         cluster: str,
         log: Callable[..., Any],
+        message_filters: Mapping[int, Callable[[bytes, str], bool]] | None = None,
         credit_bytes: int = REMOTE_CREDIT_BYTES,
         queue_bytes_max: int = REMOTE_QUEUE_BYTES_MAX,
     ) -> None:
@@ -177,6 +180,7 @@ class LogServer:
         self.codecs = dict(codecs)
         self.cluster = cluster
         self.log = log
+        self.message_filters = message_filters or {}
         self.credit_bytes = credit_bytes
         self.queue_bytes_max = queue_bytes_max
         self.event_signatures: dict[int, tuple[str, ...]] = {}  # of the events that each served state machine consumes
