@@ -9,10 +9,11 @@ import pytest
 
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment
-from loggos.base.limits import REGISTRATION_LEASE_MS
+from loggos.base.limits import HEARTBEAT_MS, HEARTBEATS_PER_LEASE, REGISTRATION_LEASE_MS
 from loggos.base.state_machine import TableOutcomeCodec
 from loggos.node.registrations.failure_detector import FailureDetector
-from loggos.node.registrations.registration import RegistrationManager
+from loggos.node.registrations.messages import LeaseAck, LeaseHeartbeat, MetricsReport, concerns_process, encode
+from loggos.node.registrations.registration import RegistrationManager, heartbeat_delay_ms
 from loggos.node.registrations.state_machine import (
     MEMBERS,
     Address,
@@ -27,6 +28,7 @@ from loggos.node.remote.server import LogServer
 from tests.node.kit import Cell, CellNode, Ledger, in_simulation, until
 
 LEASE_S = REGISTRATION_LEASE_MS / 1000
+PERIOD_MS = REGISTRATION_LEASE_MS // HEARTBEATS_PER_LEASE
 AT = (Address("trial", "somewhere:1"),)
 
 
@@ -218,3 +220,29 @@ def test_what_a_node_ran_before_it_restarted_counts_until_the_next_process_has_i
         assert (await parted.until_live(2)).epoch > before.epoch
 
     in_simulation(scenario)
+
+
+def test_the_next_heartbeat_is_due_within_a_period_whatever_the_wall_clock_shows() -> None:
+    assert all(HEARTBEAT_MS <= heartbeat_delay_ms(wall_ms, PERIOD_MS) <= PERIOD_MS for wall_ms in range(-1_000, 1_000))
+
+
+def test_the_heartbeats_of_processes_that_started_apart_share_a_read_barrier() -> None:
+    async def scenario(cell: Cell) -> None:
+        parted = Parted(cell)
+        cell.start()
+        leader = await cell.until_led()
+        for number in cell.nodes:
+            await parted.start_part(number, 1)
+            await asyncio.sleep(PERIOD_MS / 3 / 1000)
+        await asyncio.sleep(1)
+        before = leader.replica.engine.read_round()
+        await asyncio.sleep(40 * PERIOD_MS / 1000)
+        assert 39 <= leader.replica.engine.read_round() - before <= 81, "a tick of the detector can split each group in two"
+
+    in_simulation(scenario)
+
+
+def test_a_message_is_relayed_only_to_the_process_that_reads_it() -> None:
+    messages = [LeaseHeartbeat(1, "data", 1, 0), LeaseAck(1, "data", 1, 0), MetricsReport(1, "data", 1, 0, ())]
+    readers = [[kind for kind in ("data", "agent") if concerns_process(encode(message), kind)] for message in messages]
+    assert readers == [[], ["data"], ["agent"]]

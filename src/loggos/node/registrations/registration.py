@@ -11,6 +11,7 @@ failure detector can fence the process for silence.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId
@@ -31,6 +32,18 @@ from loggos.node.registrations.state_machine import (
     Registration,
     RegistrationState,
 )
+
+_TIMER_ERROR_MS: Final = 2  # timers and clocks are rounded to milliseconds, so a timer can seem to fire this early
+
+
+def heartbeat_delay_ms(wall_ms: int, period_ms: int) -> int:
+    """Return the time until the next heartbeat, which is at most `period_ms` whatever the wall clock shows.
+
+    Heartbeats are due at multiples of the period on the wall clock. So those of all processes reach the leader together, and it
+    confirms them with one read barrier.
+    """
+    delay_ms = period_ms - wall_ms % period_ms
+    return delay_ms if delay_ms >= HEARTBEAT_MS else period_ms
 
 
 class RegistrationManager(BaseLogListener):
@@ -57,6 +70,7 @@ class RegistrationManager(BaseLogListener):
         now_ms: Callable[[], int] | None = None,
     ) -> None:
         self._now_ms = now_ms or (lambda: int(env.clock.monotonic() * 1000))
+        self._clock = env.clock
         self._log = log
         self._machine = machine
         self._node = node
@@ -69,7 +83,7 @@ class RegistrationManager(BaseLogListener):
         self._addresses: tuple[Address, ...] = ()
         self._wanted = RegistrationState.STARTING
         self._proposed_ms = -REGISTRATION_RETRY_MS  # when the last command was proposed that is not applied yet
-        self._heartbeat_sent_ms = -lease_ms
+        self._heartbeat_due_ms = 0
         self.confirmed_ms: int | None = None  # when the last acknowledged heartbeat of this epoch was sent
         self.on_confirmed: Callable[[], None] = lambda: None
         self._stopped = False
@@ -142,14 +156,14 @@ class RegistrationManager(BaseLogListener):
         if not self._stopped:
             self._reconcile()
             self._send_heartbeat()
-            next_heartbeat_ms = self._heartbeat_sent_ms + self._lease_ms // HEARTBEATS_PER_LEASE - self._now_ms()
-            self._alarm.within(max(next_heartbeat_ms, HEARTBEAT_MS))
+            delay_ms = self._heartbeat_due_ms - self._now_ms()
+            self._alarm.within(delay_ms if delay_ms > 0 else HEARTBEAT_MS)
 
     def _send_heartbeat(self) -> None:
         now_ms = self._now_ms()
         leader = self._log.leader
-        if self.epoch and leader != NO_NODE and now_ms - self._heartbeat_sent_ms >= self._lease_ms // HEARTBEATS_PER_LEASE:
-            self._heartbeat_sent_ms = now_ms
+        if self.epoch and leader != NO_NODE and now_ms >= self._heartbeat_due_ms - _TIMER_ERROR_MS:
+            self._heartbeat_due_ms = now_ms + heartbeat_delay_ms(self._clock.wall_ms(), self._lease_ms // HEARTBEATS_PER_LEASE)
             self._log.send_to_peer(leader, MEMBERS, encode(LeaseHeartbeat(self._node, self._kind, self.epoch, now_ms)))
 
     def _reconcile(self) -> None:
@@ -163,7 +177,7 @@ class RegistrationManager(BaseLogListener):
         if epoch != self.epoch:
             self.epoch = epoch
             self._proposed_ms = -REGISTRATION_RETRY_MS
-            self._heartbeat_sent_ms = -self._lease_ms
+            self._heartbeat_due_ms = 0
             self.confirmed_ms = None
             self._alarm.within(HEARTBEAT_MS)
             self._on_epoch_change()
