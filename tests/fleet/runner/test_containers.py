@@ -7,6 +7,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
+from loggos.fleet.runner.containers import SETTINGS_FILE
 from loggos.fleet.runner.processes import descendants, send_signal
 from tests.fleet.image_archives import busybox_layer, entry, oci_members, write_archive
 from tests.fleet.runner.harness import eventually, is_running, may_run_containers
@@ -104,3 +105,17 @@ def test_the_kernel_ends_a_container_s_lease(runner, image):
         send_signal(shim, signal.SIGCONT)
         send_signal(process, signal.SIGCONT)
     assert (len(processes) >= 4, runner.ended(task).ending) == (True, "lease_expired")
+
+
+def test_an_image_counts_as_recently_used_between_two_starts(runner, tmp_path):
+    """No container locks it then, and the cache evicts by age."""
+    fields = launch_fields(tmp_path, [busybox_layer()])
+    task = runner.start("echo up; sleep 600", restarts=True, **fields)
+    runner.lines(task)
+    (tmp_path / "cache" / "bundle" / SETTINGS_FILE).unlink()  # so that the next start cannot mark it
+    os.utime(fields["bundle"], (1, 1))
+    os.kill(runner.running(task).pid, signal.SIGKILL)
+    runner.wait(task, lambda status: status.exit is not None)
+    assert os.stat(fields["bundle"]).st_mtime > 1
+    runner.call("stop", task)
+    runner.ended(task)

@@ -403,6 +403,9 @@ class Shim:
             return
         if now_ms() - self._started_ms >= STABLE_MS:
             self._short_runs = 0
+        if self._launch.bundle:
+            with suppress(OSError):  # the next start reports it
+                os.utime(self._launch.bundle)  # keeps the image in the cache while no container locks it
         self._after(backoff_ms(self._short_runs), self._restart)
         self._short_runs += 1
         self._report(phase="backoff", pid=0, exit=replace(last, wall_ms=time.time_ns() // 1_000_000))
