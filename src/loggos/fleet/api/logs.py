@@ -123,7 +123,7 @@ class LogApi:
                 has_gap |= task.id not in offsets
             elif _has_run(task) and any(each.is_incomplete for each in pair):
                 notes.insert(0, f"node {task.node} had no room for the output of some tasks, so it is missing")
-                has_gap |= pair[0].is_incomplete
+                has_gap |= any(each.is_incomplete for each in pair[:1])  # of standard output
             elif task.state is TaskState.PENDING and task.reason:
                 notes.append(f"pending. {task.reason}")
         newest = max([before.newest_task, *[task.id for task in rows.tasks]])
