@@ -128,6 +128,11 @@ def test_tasks_with_one_cause_share_a_finding():
     assert "(tasks 1, 2, 3 and 2 more)" in " ".join(text.finding_lines(finding))
 
 
+def test_a_word_in_a_failure_is_not_taken_for_a_missed_run():
+    change = Change(1, "api", NOW_MS, "run 1 failed: task 1 could not start: cannot run missed_calls.py")
+    assert said(rows(spec=replace(BATCH, cron="* * * * *"), changes=(change,))) == []
+
+
 def test_missed_and_skipped_runs_are_listed():
     """After an outage, the runs that did not start must not vanish (kubernetes#42649)."""
     runs = (Run(1, "api", 1, RunState.SUCCEEDED), Run(2, "api", 1, RunState.SKIPPED, NOW_MS))

@@ -231,7 +231,7 @@ def _of_schedule(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
     if skipped:
         what = f"It was skipped {_times(len(skipped))}, because the run before was still active."
         yield Finding("skipped_runs", what, "Make `cron` less frequent, set a `timeout`, or allow `overlap`.", is_problem=False)
-    missed = [change for change in rows.changes if "missed" in change.what and wall_ms - change.wall_ms < RECENT_MS]
+    missed = [change for change in rows.changes if change.what.startswith("missed ") and wall_ms - change.wall_ms < RECENT_MS]
     if missed:
         what = f"Its schedule {missed[-1].what}."
         advice = f"After an outage only the latest due run starts. `loggos fleet start {rows.name}` starts another."
