@@ -385,8 +385,35 @@ def test_a_slow_build_does_not_use_up_the_time_of_the_replicas_that_wait_for_roo
 
 def test_more_replicas_for_an_overloaded_service_are_not_reverted() -> None:
     world = started(count=2)
-    world.hosts[1].adopts = False  # so that it does not report its replica as ready again
-    world.do(Report(1, world.hosts[1].epoch, 1, pid=1, health="it did not answer within 2 s"))
+    overload(world)
     world.run(25)
     world.apply(service(count=3), ticks=3)
     assert (world.workload().rollout, shown(world)) == (RolloutState.DONE, ("degraded", 2, 3, 0))
+
+
+def overload(world: World, task: int = 1) -> None:
+    """Make a replica unready. Its agent reports nothing further, so it stays so."""
+    host = world.hosts[world.machine.tasks[task].node]
+    host.adopts = False
+    world.do(Report(host.node, host.epoch, task, pid=task, health="it did not answer within 2 s"))
+
+
+def test_a_revert_ends_although_a_restored_replica_stays_unready() -> None:
+    """Otherwise the autoscaler would wait for ever, just when the service is overloaded (argo-rollouts#2109)."""
+    world = started(count=2)
+    overload(world)
+    world.apply(service(command="missing", count=2), ticks=5)
+    assert world.workload().rollout is RolloutState.REVERTING
+    world.run(20)
+    workload = world.workload()
+    assert shown(world) == ("reverted", 1, 2, 0) and workload.failed == 2 and "could not start" in workload.failure
+    assert "revision 1 was restored, but task 1 was not ready" in world.history()
+    assert [task.id for task in world.open()] == [1, 2] and not world.machine.revisions["api", 1].has_failed
+
+
+def test_a_rollout_keeps_an_unready_replica_from_before_a_change_of_the_count() -> None:
+    world = started(count=1)
+    world.apply(service(count=2), ticks=3)
+    overload(world)
+    world.apply(service(command="missing", count=2), ticks=5)
+    assert [(task.id, task.state) for task in world.open()] == [(1, TaskState.RUNNING), (2, TaskState.RUNNING)]

@@ -63,7 +63,7 @@ class FinishRollout(Command, frozen=True, tag=35):
 
 
 class FailRollout(Command, frozen=True, tag=36):
-    """Records why a service's current revision did not get ready, and returns to its stable one if it has any."""
+    """Records why a service's current revision did not get ready, and returns to its stable one, or ends that return."""
 
     name: str
     term: int

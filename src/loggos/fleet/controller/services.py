@@ -30,6 +30,8 @@ class Replicas:
         current = step.machine.revisions[step.workload.name, step.workload.revision]
         revisions = [step.machine.revisions[step.workload.name, number] for number in {task.revision for task in step.tasks}]
         self._current = {revision.number: revision.stands_for(current) for revision in revisions}
+        stable = step.machine.revisions.get((step.workload.name, step.workload.stable))
+        self._proven = {revision.number: stable is not None and revision.stands_for(stable) for revision in revisions}
         self.good: list[Task] = []
         self.old: list[Task] = []  # in the order in which they should end
         self.useless: list[Task] = []  # old ones that serve nobody, so that nothing has to replace them first
@@ -49,7 +51,7 @@ class Replicas:
 
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept: it may recover, and the rollout may fail.
-        is_unproven = self.is_outdated(task) and task.revision != self._step.workload.stable
+        is_unproven = self.is_outdated(task) and not self._proven[task.revision]
         is_expendable = is_unproven or (self._step.is_displaced(task) and not self._step.spec.is_exclusive)
         return task.state is TaskState.PENDING or (is_expendable and not task.is_ready)
 
@@ -90,6 +92,8 @@ class ServicePlanner:
         is_rolling = workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING) or workload.failed == workload.revision
         if is_rolling and self.is_rolled_out(step, replicas):
             step.change_workload(FinishRollout(workload.name, workload.term))
+        elif workload.rollout is RolloutState.REVERTING and (failure := self.revert_failure(step, replicas)):
+            step.change_workload(FailRollout(workload.name, workload.term, failure))
 
     # --- the three shapes of a service ---------------------------------------------------------------------------------------
 
@@ -243,9 +247,14 @@ class ServicePlanner:
         stable, current = revisions[workload.name, workload.stable], revisions[workload.name, workload.revision]
         return stable.stands_for(current) and any(task.revision != current.number for task in replicas.good)
 
+    def is_replacing(self, step: Step, replicas: Replicas) -> bool:
+        """Return whether this step changes anything, or another revision is left on a live node."""
+        outdated = filter(replicas.is_outdated, step.tasks)
+        return bool(step.commands) or not all(map(step.machine.is_unattended, outdated))
+
     def is_rolled_out(self, step: Step, replicas: Replicas) -> bool:
         """Return whether all wanted replicas are ready, and no other revision is left on a live node."""
-        if step.commands or any(replicas.is_outdated(task) and not step.machine.is_unattended(task) for task in step.tasks):
+        if self.is_replacing(step, replicas):
             return False
         ready = [task for task in (*replicas.good, *replicas.old) if step.is_serving(task)]
         if step.spec.is_on_every_node:
@@ -278,6 +287,10 @@ class ServicePlanner:
             elif may_time_out and step.has_passed(max(task.since_ms, progress_ms) + step.spec.timing.start_ms):
                 return f"task {task.id} was not placed: {task.reason or 'no node has room for it'}"
         return ""
+
+    def revert_failure(self, step: Step, replicas: Replicas) -> str:
+        """Return why a revert that has nothing left to replace will not get ready, or "". The autoscaler waits for its end."""
+        return "" if self.is_replacing(step, replicas) else self.rollout_failure(step, replicas)
 
     def start_failure(self, step: Step, task: Task) -> str:
         """Return how a replica that is on a node has failed to get ready, or ""."""

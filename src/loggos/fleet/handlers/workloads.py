@@ -278,6 +278,10 @@ class WorkloadHandlers(RevisionSteps):
 
     def _fail_rollout(self, command: FailRollout, index: Index, stamps: Stamps) -> int:
         workload = self._require_workload(command.name, command.term)
+        if workload.rollout is RolloutState.REVERTING:
+            self.workloads.put(replace(workload, term=int(index), rollout=RolloutState.FAILED))
+            self._record(workload.name, stamps, f"revision {workload.revision} was restored, but {command.failure}")
+            return 0
         failed = workload.revision
         self.revisions.put(replace(self.revisions[workload.name, failed], has_failed=True))
         if workload.stable in (0, failed):
