@@ -417,3 +417,15 @@ def test_a_rollout_keeps_an_unready_replica_from_before_a_change_of_the_count() 
     overload(world)
     world.apply(service(command="missing", count=2), ticks=5)
     assert [(task.id, task.state) for task in world.open()] == [(1, TaskState.RUNNING), (2, TaskState.RUNNING)]
+
+
+@pytest.mark.parametrize("fields", [{"port": 80}, {"cpu": 600}, {"port": 80, "timing": replace(TIMING, replace_ms=60_000)}])
+def test_an_update_is_not_reverted_for_the_room_of_a_silent_node(fields: dict[str, Any]) -> None:
+    """Otherwise no fix could be deployed to a full cluster while a node is down (kubernetes#73011)."""
+    world = started(**fields)
+    world.silence(1)
+    world.apply(service(command="serve 2", count=3, **fields), ticks=100)
+    assert revisions(world) == [2, 2] and not world.workload().failed
+    world.join(1)
+    world.run(5)
+    assert revisions(world) == [2, 2, 2] and shown(world) == ("ready", 3, 3, 0)

@@ -129,6 +129,7 @@ class ServicePlanner:
             return
         elif is_waiting:
             self.make_room(step, replicas, replicas.old, step.open_nodes(step.spec))
+            self.give_up_overdue(step, replicas)
         elif len(replicas.good) < wanted:
             self.create_replicas(step, replicas, 1)
 
@@ -237,6 +238,14 @@ class ServicePlanner:
                 step.end(task, replicas.why_old(task) + _FOR_ROOM)
                 return
 
+    def give_up_overdue(self, step: Step, replicas: Replicas) -> None:
+        """Declare the last outdated replicas lost if their nodes are silent, and their successors fit nowhere else."""
+        outdated = [task for task in replicas.old if replicas.is_outdated(task)]
+        is_updated_elsewhere = all(map(step.is_overdue, outdated)) and any(map(step.is_serving, replicas.good))
+        if outdated and is_updated_elsewhere and not step.fits(step.spec, step.open_nodes(step.spec)):
+            for task in outdated:
+                step.lose(task)
+
     # --- the end of a rollout ------------------------------------------------------------------------------------------------
 
     def is_only_rescaled(self, step: Step, replicas: Replicas) -> bool:
@@ -276,7 +285,8 @@ class ServicePlanner:
             if is_of_rollout and task.exit is not None and task.exit.cause is Cause.NOT_STARTED:
                 return f"task {task.id} {describe_exit(task)}"
         # A replica that waits for room fails the rollout only if going back would help.
-        is_blocking = any(map(replicas.is_outdated, replicas.old)) or not any(task.is_ready for task in replicas.good)
+        attended = [task for task in replicas.old if not step.machine.is_unattended(task)]
+        is_blocking = any(map(replicas.is_outdated, attended)) or not any(task.is_ready for task in replicas.good)
         may_time_out = is_blocking and replicas.is_settled and workload.stable not in (0, workload.revision)
         started = [task for task in replicas.good if task.state is TaskState.RUNNING]  # no room is made while one is built
         progress_ms = max((task.since_ms for task in (*ended, *started)), default=0)
