@@ -292,12 +292,19 @@ class ClientSession:
 
     def kafka_address(self) -> str:
         """Return the Kafka bootstrap address of the connected Loggos server, or "" if the server reports none."""
+        return self._setting("kafka", "Kafka address")
+
+    def cluster_name(self) -> str:
+        """Return the name of the connected Loggos cluster, or "" if the server reports none."""
+        return self._setting("cell", "cluster name")
+
+    def _setting(self, key: str, description: str) -> str:
         self.check_usable()
         try:
             lines = self._configuration().splitlines()
         except (OSError, KazooException, AttributeError) as error:
-            raise ConnectError("cannot read the server's Kafka address (four-letter word conf): try again") from error
-        return next((line.removeprefix("kafka=") for line in lines if line.startswith("kafka=")), "")
+            raise ConnectError(f"cannot read the server's {description} (four-letter word conf): try again") from error
+        return next((line.removeprefix(f"{key}=") for line in lines if line.startswith(f"{key}=")), "")
 
     def _configuration(self) -> str:
         """Return the server's configuration as `key=value` lines: its response to the four-letter word `conf`.
