@@ -429,3 +429,21 @@ def test_an_update_is_not_reverted_for_the_room_of_a_silent_node(fields: dict[st
     world.join(1)
     world.run(5)
     assert revisions(world) == [2, 2, 2] and shown(world) == ("ready", 3, 3, 0)
+
+
+@pytest.mark.parametrize("fields", [{}, {"port": 80}, {"is_on_every_node": True}])
+@pytest.mark.parametrize("is_by_hand", [False, True])
+def test_a_hung_replica_does_not_keep_a_reverted_revision_serving(fields: dict[str, Any], is_by_hand: bool) -> None:
+    """(nomad#10882)"""
+    world = started(**fields)
+    world.hung.add(5)  # the second replica of the update
+    world.apply(service(command="serve 2", count=3, **fields), ticks=12)
+    assert 2 in revisions(world)
+    world.hung.add(3)
+    world.run(1)
+    before = len(world.serving())
+    if is_by_hand:
+        world.do(Revert("api"))
+    least, _ = roll(world, ticks=60)
+    assert set(revisions(world)) == {1} and least >= before
+    assert world.workload().rollout not in (RolloutState.ROLLING, RolloutState.REVERTING)

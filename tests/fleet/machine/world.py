@@ -68,6 +68,7 @@ class World:
         self.wake_ms: int | None = None
         self.hosts = {node: Host(node) for node in range(1, nodes + 1)}
         self.abandoned: list[Host] = []  # machines that were replaced, but are still running
+        self.hung: set[int] = set()  # tasks that fail their health checks, whatever their command
         for node in self.hosts:
             self.join(node)
 
@@ -163,7 +164,7 @@ class World:
             return
         process.deadline_ms = self.now_ms + spec.timing.lease_ms * 2 // 3
         report = Report(host.node, host.epoch, task.id, pid=task.id, is_ready=True)
-        if spec.command[0] == "unready":
+        if spec.command[0] == "unready" or task.id in self.hung:
             report = replace(report, is_ready=False, health="GET /health: 500")
         elif spec.command[0] == "crash":
             report = replace(report, pid=0, is_ready=False, restarts=task.restarts + 1, exit=Exit(Cause.EXITED, 3))

@@ -1,7 +1,8 @@
 """The controller's decisions about services: how many replicas to have, in which order to replace them, and when to give up.
 
 A replica is *old* if it is of another revision, on a draining node, or overdue on a silent one. All three kinds are replaced in
-the same way: the successor starts first, and the old replica ends once enough others are ready (F3, F8).
+the same way: the successor starts first, and the old replica ends once enough others are ready (F3, F8). So is a replica
+that holds up a revert by staying unready.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ class Replicas:
         self._current = {revision.number: revision.stands_for(current) for revision in revisions}
         stable = step.machine.revisions.get((step.workload.name, step.workload.stable))
         self._proven = {revision.number: stable is not None and revision.stands_for(stable) for revision in revisions}
+        is_restoring = step.workload.revision == step.workload.stable
+        self._is_reverting = is_restoring and any(self.is_outdated(task) and step.is_serving(task) for task in step.tasks)
         self.good: list[Task] = []
         self.old: list[Task] = []  # in the order in which they should end
         self.useless: list[Task] = []  # old ones that serve nobody, so that nothing has to replace them first
@@ -39,7 +42,7 @@ class Replicas:
         for task in step.tasks:
             if not task.is_active:
                 self.leaving += [] if step.machine.is_unattended(task) else [task]
-            elif not (self.is_outdated(task) or step.is_displaced(task) or step.is_overdue(task)):
+            elif not (self.is_outdated(task) or step.is_displaced(task) or step.is_overdue(task) or self._blocks_revert(task)):
                 self.good.append(task)
             else:
                 (self.useless if self._is_useless(task) else self.old).append(task)
@@ -48,6 +51,12 @@ class Replicas:
     def is_outdated(self, task: Task) -> bool:
         """Return whether an open task has to be replaced by one of the current revision."""
         return not self._current[task.revision]
+
+    def _blocks_revert(self, task: Task) -> bool:
+        """A revert waits until the restored replicas are ready, but nothing would restart one from before it that hangs."""
+        step = self._step
+        is_kept = self._is_reverting and task.state is TaskState.RUNNING and task.token < step.workload.rollout_index
+        return is_kept and not task.is_ready and step.has_passed(task.unready_ms + step.spec.timing.start_ms)
 
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept: it may recover, and the rollout may fail.
@@ -59,7 +68,7 @@ class Replicas:
         """Return the reason for which an old replica is stopped."""
         if self.is_outdated(task):
             return f"replaced by revision {self._step.workload.revision}"
-        return f"node {task.node} is draining"
+        return "it stayed unready during a revert" if self._blocks_revert(task) else f"node {task.node} is draining"
 
     @property
     def is_settled(self) -> bool:
