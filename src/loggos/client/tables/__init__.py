@@ -1,6 +1,11 @@
 """Apache Iceberg tables in Loggos files, and the sink that copies a topic into one.
 
-pointers, summary     which tables exist and what they hold; these modules need neither pyiceberg nor pyarrow
-catalog, file_io      pyiceberg's access to the tables
-snapshots             the schema and the data files of a snapshot, for a query engine
+sink                    the loop that copies records exactly once; start here
+source, progress        the topic, and how far a table has copied it
+columns, rows           column types, and the conversion of records to rows
+upkeep, policy          merging and deleting files, and the pure decisions behind that
+store, data_files       commits with their manifests, and Parquet files
+catalog, file_io        pyiceberg's access to the tables
+snapshots               the schema and the data files of a snapshot, for a query engine
+pointers, summary       which tables exist and what they hold; these need neither pyiceberg nor pyarrow
 """

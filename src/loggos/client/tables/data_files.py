@@ -1,0 +1,97 @@
+"""Writes and reads a table's Parquet files, with one row group in memory at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from pyiceberg import types
+from pyiceberg.conversions import to_bytes
+from pyiceberg.io.pyarrow import schema_to_pyarrow
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.schema import Schema
+from pyiceberg.typedef import Record
+
+from loggos.client.tables.file_io import TableFileIO
+from loggos.client.tables.pointers import path_of
+
+ROW_GROUP_BYTES: Final = 32 << 20  # as Arrow, which bounds the memory of the sink and of its readers
+ROW_GROUP_BATCHES_MAX: Final = 1024  # a batch of few rows takes far more memory than its bytes
+# Text has no bounds in the manifest: Parquet omits those of long values, and a wrong bound would hide rows from queries.
+_BOUNDED: Final = (types.IntegerType, types.LongType, types.DoubleType, types.DateType, types.TimestamptzType)
+
+
+def write_data_file(io: TableFileIO, location: str, schema: Schema, day: int, batches: Iterable[pa.RecordBatch]) -> DataFile:
+    """Write the batches to a file in the partition `day`, close it (rule S5), and return its description for a manifest."""
+    arrow_schema = schema_to_pyarrow(schema)
+    footers: list[Any] = []
+    with io.new_output(location).create(overwrite=True) as file:
+        with pq.ParquetWriter(
+            file,
+            arrow_schema,
+            compression="zstd",
+            use_dictionary=[name for name in arrow_schema.names if name != "_offset"],
+            store_decimal_as_integer=True,  # as Iceberg's specification requires
+            store_schema=False,
+            metadata_collector=footers,
+        ) as writer:
+            for group in _row_groups(batches):
+                writer.write_table(group)
+        size_bytes = file.tell()
+    return DataFile.from_args(
+        content=DataFileContent.DATA,
+        file_path=location,
+        file_format=FileFormat.PARQUET,
+        partition=Record(day),
+        record_count=footers[0].num_rows,
+        file_size_in_bytes=size_bytes,
+        **_statistics(footers[0], schema),
+    )
+
+
+def read_data_files(io: TableFileIO, locations: Iterable[str], schema: Schema) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of small files in the given schema. The columns that a file lacks are null."""
+    arrow_schema = schema_to_pyarrow(schema)
+    for location in locations:
+        file = pq.ParquetFile(pa.BufferReader(io.fs.cat_file(path_of(location))))
+        for number in range(file.num_row_groups):
+            for batch in file.read_row_group(number, use_threads=False).to_batches():
+                by_id = dict(zip(map(_field_id, batch.schema), batch.columns, strict=True))
+                arrays = [by_id.get(_field_id(field), pa.nulls(batch.num_rows)) for field in arrow_schema]
+                yield pa.RecordBatch.from_arrays(arrays, schema=arrow_schema)
+
+
+def _field_id(field: pa.Field) -> int:
+    return int(field.metadata[b"PARQUET:field_id"])
+
+
+def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.Table]:
+    group = []
+    size_bytes = 0
+    for batch in batches:
+        group.append(batch)
+        size_bytes += batch.get_total_buffer_size()
+        if size_bytes >= ROW_GROUP_BYTES or len(group) >= ROW_GROUP_BATCHES_MAX:
+            yield pa.Table.from_batches(group)
+            group = []
+            size_bytes = 0
+    if group:
+        yield pa.Table.from_batches(group)
+
+
+def _statistics(footer: Any, schema: Schema) -> dict[str, dict[int, Any]]:
+    """Return the counts and bounds by field id, with which query engines skip files."""
+    found: dict[str, dict[int, Any]] = {"value_counts": {}, "null_value_counts": {}, "lower_bounds": {}, "upper_bounds": {}}
+    for number, field in enumerate(schema.fields):
+        groups = [footer.row_group(group).column(number).statistics for group in range(footer.num_row_groups)]
+        found["value_counts"][field.field_id] = footer.num_rows
+        if any(group is None for group in groups):
+            continue
+        found["null_value_counts"][field.field_id] = sum(group.null_count for group in groups)
+        filled = [group for group in groups if group.has_min_max]
+        if filled and isinstance(field.field_type, _BOUNDED):
+            found["lower_bounds"][field.field_id] = to_bytes(field.field_type, min(group.min_raw for group in filled))
+            found["upper_bounds"][field.field_id] = to_bytes(field.field_type, max(group.max_raw for group in filled))
+    return found
