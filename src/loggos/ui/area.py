@@ -1,0 +1,57 @@
+"""What an area of the console consists of: pages, actions, downloads, and the problems that it adds to the overview."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from loggos.ui.actions import Action
+from loggos.ui.request import Request
+
+REFRESH_S: Final = 5  # ten open pages then cost the nodes about two requests per second
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """A template, named by its path below `ui/`, and its variables. With a `refresh_s` of 0, the page is loaded only once."""
+
+    template: str
+    title: str
+    variables: Mapping[str, object] = field(default_factory=dict)
+    refresh_s: int = REFRESH_S
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """Bytes that the browser saves under `name`, and never displays (S11)."""
+
+    name: str
+    chunks: Iterator[bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """Something that is wrong. `link` is the page that shows it. Text in `backticks` is displayed as code."""
+
+    what: str
+    cause: str
+    remedy: str
+    link: str
+    is_critical: bool = False  # data or a service is unavailable, rather than at risk
+
+
+Page = Callable[[Request], View | Download]
+
+
+@dataclass(frozen=True, slots=True)
+class Area:
+    """One part of the console.
+
+    `pages` are served for GET by their path, and `forms` for POST. A menu item is highlighted for every path below its own.
+    """
+
+    pages: Mapping[str, Page] = field(default_factory=dict)
+    forms: Mapping[str, Page] = field(default_factory=dict)
+    actions: Mapping[str, type[Action]] = field(default_factory=dict)
+    problems: Callable[[Request], Sequence[Problem]] = lambda _: ()

@@ -1,0 +1,5 @@
+"""Lists the pages and actions of this area."""
+
+from loggos.ui.area import Area
+
+AREA = Area()

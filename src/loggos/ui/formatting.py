@@ -1,0 +1,73 @@
+"""The filters with which templates show numbers, times and untrusted text."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from typing import Final
+
+from markupsafe import Markup, escape
+
+MISSING: Final = "–"
+# Control characters are invisible, bidirectional ones reorder the text around them, and surrogates cannot be encoded.
+_UNPRINTABLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+_UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
+
+
+def printable(text: str) -> str:
+    """Return text in which each character that a browser would hide or obey is replaced by its Python escape."""
+    return _UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text.replace("\r\n", "\n"))
+
+
+def number(value: float | None) -> str:
+    """Return a count in full, and any other number with about three digits."""
+    if value is None:
+        return MISSING
+    if isinstance(value, int):
+        return f"{value:,}"
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{round(value, 3):.3g}"
+
+
+def size(count: float | None) -> str:
+    """Return a number of bytes, such as "1.5 MiB"."""
+    if count is None:
+        return MISSING
+    power = min(max(int(abs(count)).bit_length() - 1, 0) // 10, 5)
+    return f"{number(count / 1024**power)} {('B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB')[power]}"
+
+
+def duration(ms: float | None) -> str:
+    """Return a length of time in its largest unit that gives at least two, such as "90 s" or "3 h"."""
+    if ms is None:
+        return MISSING
+    for unit, unit_s in _UNITS_S:
+        if ms >= 2_000 * unit_s:
+            return f"{ms / 1000 / unit_s:,.0f} {unit}"
+    return f"{max(ms, 0):,.0f} ms"
+
+
+def counted(count: int, noun: str) -> str:
+    """Return "1 task" or "2 tasks"."""
+    return f"{count:,} {noun}{'s' * (count != 1)}"
+
+
+def moment(wall_ms: float | None, style: str = "") -> str:
+    """Return a point in time, which the browser shows in its own zone. `style` may be "relative" or "exact" (milliseconds)."""
+    if not wall_ms or wall_ms < 0:
+        return MISSING
+    try:
+        time = datetime.fromtimestamp(wall_ms / 1000, UTC)
+    except (OverflowError, OSError, ValueError):  # a producer may set any timestamp
+        return str(wall_ms)
+    element = Markup('<time datetime="{}" data-style="{}">{}</time>')
+    return element.format(time.isoformat(timespec="milliseconds"), style, f"{time:%Y-%m-%d %H:%M:%S} UTC")
+
+
+def prose(text: str) -> Markup:
+    """Return a message of the cluster as a sentence, with the text in `backticks` as code."""
+    text = re.sub(r"^[a-z]+(?= )", lambda word: word[0].capitalize(), text.strip())
+    ending = "" if not text or text.endswith((".", "?", "!", ":")) else "."
+    return Markup(re.sub("`([^`]+)`", r"<code>\1</code>", str(escape(text + ending))))
+
+
+FILTERS: Final = {each.__name__: each for each in (number, size, duration, counted, moment, prose)}

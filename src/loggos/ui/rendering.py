@@ -1,0 +1,23 @@
+"""Turns templates into HTML. Every value is escaped (S11)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+
+from loggos import __version__
+from loggos.ui.formatting import FILTERS, printable
+from loggos.ui.request import link
+
+TEMPLATES: Final = Environment(
+    loader=PackageLoader("loggos.ui", ""), autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
+)
+TEMPLATES.filters.update(FILTERS)
+TEMPLATES.globals.update(link=link, version=__version__)
+TEMPLATES.globals["ui"] = TEMPLATES.get_template("templates/components.html").module
+
+
+def render(template: str, /, **variables: object) -> str:
+    """Return the HTML of a template, which is named by its path below `ui/`."""
+    return printable(TEMPLATES.get_template(template).render(variables))

@@ -1,0 +1,84 @@
+"""Runs a page or an action, and turns its result or its failure into a response."""
+
+from __future__ import annotations
+
+import logging
+import shlex
+from typing import Final
+from urllib.parse import quote
+
+from markupsafe import Markup
+from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
+
+from loggos.base.errors import InputError
+from loggos.ui.actions import Action
+from loggos.ui.area import REFRESH_S, Download, Page, View
+from loggos.ui.areas import MENU
+from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
+from loggos.ui.rendering import render
+from loggos.ui.request import Request, link
+
+CONFIRMED: Final = "confirmed"  # the parameter that only the dialog of a destructive action sends
+_logger = logging.getLogger("loggos.ui")
+
+
+def frame(content: str = "", title: str = "") -> Response:
+    """Return the whole document. Without `content`, its script requests the page with the user's token."""
+    return HTMLResponse(render("templates/frame.html", menu=MENU, content=Markup(content), title=title))
+
+
+def show_page(page: Page, request: Request, is_framed: bool) -> Response:
+    """Return a page, or one that explains why it cannot be shown."""
+    try:
+        view = page(request)
+    except EXPECTED_ERRORS as error:
+        failure = classify(error)
+        refresh_s = REFRESH_S if failure is Failure.UNAVAILABLE else 0
+        view = View("templates/failure.html", failure.value, {"failure": failure, "reason": describe(error)}, refresh_s)
+    if isinstance(view, Download):
+        headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(view.name, safe='')}"}
+        return StreamingResponse(view.chunks, headers=headers, media_type="application/octet-stream")
+    body = render(view.template, **{"request": request, "title": view.title, **view.variables})
+    content = render("templates/page.html", view=view, request=request, body=Markup(body))
+    return frame(content, view.title) if is_framed else HTMLResponse(content)
+
+
+def show_dialog(action: type[Action], request: Request, error: BaseException | None = None) -> Response:
+    """Return an action's dialog, with the command for the values that the user has entered so far."""
+    fields = action.form_fields(request.parameters)
+    hidden = {each.name: each.value for each in fields if each.input is None}
+    command = incomplete = ""
+    try:
+        command = _command_line(action.parse(request.parameters))
+    except EXPECTED_ERRORS as invalid:
+        incomplete = describe(invalid)
+    html = render(
+        "templates/dialog.html",
+        target=link(request.path, **hidden),  # in the URL, every character of a name survives
+        title=action.TITLE.format_map(hidden),
+        warning=action.WARNING.format_map(hidden),
+        button=action.BUTTON,
+        fields=[each for each in fields if each.input],
+        command=command,
+        incomplete=incomplete,
+        failure=classify(error) if error else None,
+        reason=describe(error) if error else "",
+    )
+    return HTMLResponse(html)
+
+
+def run_action(action: type[Action], request: Request) -> Response:
+    """Run an action. Return its outcome as JSON, or its dialog with the reason why it has failed."""
+    try:
+        if action.WARNING and not request.parameters.get(CONFIRMED):
+            raise InputError("this action must be confirmed")
+        done = action.parse(request.parameters).run(request)
+    except EXPECTED_ERRORS as error:
+        return show_dialog(action, request, error)
+    finally:
+        request.cache.outdate()
+    return JSONResponse(done._asdict())
+
+
+def _command_line(action: Action) -> str:
+    return shlex.join(["loggos", *action.command()])

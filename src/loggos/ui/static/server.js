@@ -1,0 +1,45 @@
+// Requests to the console. The token is kept in the origin's storage, because a cookie would go to every port of the host.
+
+const TIMEOUT_MS = 120_000; // longer than any query or action
+
+// Sends a GET, or a POST if there is a form. Throws an Error with a message for the user.
+export async function request(url, form) {
+  let response;
+  try {
+    response = await fetch(url, {
+      method: form ? "POST" : "GET",
+      body: form && new URLSearchParams(new FormData(form)),
+      headers: { "Loggos-Token": localStorage.getItem("token") ?? "none" },
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    });
+  } catch {
+    throw new Error("The console does not respond. Check that its process runs.");
+  }
+  if (!response.ok) throw new Error(await response.text());
+  return response;
+}
+
+// Returns the element that a response holds, with its times in the browser's zone.
+export async function elementOf(response) {
+  const template = document.createElement("template");
+  template.innerHTML = await response.text();
+  localizeTimes(template.content);
+  return template.content.firstElementChild;
+}
+
+export function localizeTimes(root) {
+  for (const element of root.querySelectorAll("time")) {
+    const time = new Date(element.dateTime);
+    const local = new Date(time - time.getTimezoneOffset() * 60_000).toISOString().replace("T", " ");
+    const style = element.dataset.style;
+    element.title = time.toString();
+    element.textContent = style === "relative" ? relative(time) : local.slice(0, style === "exact" ? -1 : -5);
+  }
+}
+
+function relative(time) {
+  const seconds = Math.abs(Date.now() - time) / 1000;
+  const [unit, size] = [["d", 86_400], ["h", 3600], ["min", 60]].find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
+  const amount = `${Math.round(seconds / size)} ${unit}`;
+  return time > Date.now() ? `in ${amount}` : `${amount} ago`;
+}
