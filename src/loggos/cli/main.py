@@ -42,6 +42,7 @@ COMMANDS: Final = (
     Command("group", _DATA, "Manage consumer groups and their offsets (Kafka).", "loggos.cli.topic:group_app"),
     Command("fs", _DATA, "Manage files, with the commands of `hdfs dfs`.", "loggos.cli.fs.main:fs_app"),
     Command("table", _DATA, "Copy topics into Apache Iceberg tables, and manage those.", "loggos.cli.table:table_app"),
+    Command("sql", _DATA, "Query topics, tables, files and metrics with SQL.", "loggos.cli.sql:sql"),
     Command("erase", _DATA, "Erase a key or a deleted file from the disks of all nodes.", "loggos.cli.erase:erase_app"),
     Command("job", _DATA, "Run and manage MapReduce jobs.", "loggos.cli.job.main:job_app"),
     Command("hadoop", _DATA, "Stand in for the `hadoop` command in scripts and mrjob.", "loggos.cli.job.hadoop:hadoop_app"),

@@ -11,6 +11,7 @@ Start with cluster.py. The subpackages are:
     connection/   the ZooKeeper session, failover, retries, and the drivers for threads and asyncio
     streams/      topics, over Kafka's protocol
     files/        the fsspec file system, over WebHDFS
+    sql/          SQL over topics, tables, files and the cluster's state
     mirror/       replication of topics between clusters
 """
 
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
         OutcomeUnknown,
         QueueMixed,
         Refused,
+        SqlError,
         Unreachable,
         VersionChanged,
         WriteRefused,
@@ -112,6 +114,7 @@ __all__ = [
     "Refused",
     "Semaphore",
     "ShapeError",
+    "SqlError",
     "TopicError",
     "Unreachable",
     "VersionChanged",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
 from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -45,6 +46,8 @@ from loggos.client.watches.members import AsyncMembers, open_async_members
 from loggos.security.kazoo_tls import check_times
 
 if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
+    import pyarrow
+
     from loggos.client.files.async_filesystem import AsyncFileSystem
     from loggos.client.streams.topic import AsyncTopic
 
@@ -223,6 +226,18 @@ class AsyncCluster(BaseCluster):
         from loggos.client.streams.topic import AsyncTopic
 
         return AsyncTopic(self._shared_brokers(), name, kind, partitioner, settings)
+
+    async def sql(
+        self,
+        query: str,
+        parameters: Sequence[Any] | Mapping[str, Any] | None = None,
+        *,
+        since: str | datetime | timedelta | None = None,
+    ) -> pyarrow.Table:
+        """Run an SQL query in a thread, like `Cluster.sql`. Cancelling the task stops the query."""
+        from loggos.client.sql.threads import query_in_thread
+
+        return await query_in_thread(self._sql_sources(None), query, parameters, since)
 
     @overload
     async def config(self, path: str) -> AsyncConfig[Mapping[str, Any]]: ...

@@ -16,8 +16,10 @@ from loggos.client.locking.watchdog import LockWatchdog
 from loggos.security.kafka_settings import librdkafka_settings, settings_like_kazoo
 
 if TYPE_CHECKING:  # these modules need fsspec or confluent-kafka, which are optional
+    from loggos.client.cluster import Cluster
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.fleet.service import Service
+    from loggos.client.sql.sources import Sources
     from loggos.client.streams.topic import BrokerAccess
 
 
@@ -78,6 +80,21 @@ class BaseCluster(ABC):
                 if self._session.closed:  # nothing would stop a producer that starts after `close`
                     self._brokers.close()
             return self._brokers
+
+    def _sql_sources(self, client: Cluster | None) -> Sources:
+        """Return what a query reads, with this client's settings. Raises SqlError if the extra `sql` is not installed."""
+        from loggos.client.sql import require_extra
+        from loggos.client.sql.sources import Sources
+
+        require_extra()
+        return Sources(
+            self._session.hosts,
+            self._session.profile,
+            lambda: self._shared_brokers().servers(),
+            kafka_settings=self._kafka_settings,
+            files=self._new_file_system,
+            client=client,
+        )
 
     def _fail_records_if_rejected(self) -> None:
         """Fail the Kafka records of a task that has ended. Its brokers only close connections, which librdkafka would retry."""

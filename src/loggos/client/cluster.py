@@ -9,6 +9,7 @@ import logging
 import os
 import socket
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -43,6 +44,8 @@ from loggos.client.watches.members import Members, open_members
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 if TYPE_CHECKING:  # these modules need confluent-kafka or fsspec, which are optional
+    import pyarrow
+
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.streams.topic import Topic
 
@@ -340,6 +343,28 @@ class Cluster(BaseCluster):
         from loggos.client.streams.topic import Topic
 
         return Topic(self._shared_brokers(), name, kind, partitioner, settings)
+
+    def sql(
+        self,
+        query: str,
+        parameters: Sequence[Any] | Mapping[str, Any] | None = None,
+        *,
+        since: str | datetime | timedelta | None = None,
+    ) -> pyarrow.Table:
+        """Run an SQL query in this process, and return an Arrow table. Its `to_pandas()` gives a DataFrame.
+
+        - `query`: DuckDB's SQL over `topics.NAME`, `latest.NAME`, `tables.NAME`, `system.NAME` and `'loggos:///PATH'`. Of several
+          statements, the last gives the result.
+        - `parameters`: a list of values for `?`, or a dict for `$name`.
+        - `since`: read topics and metrics only from this time, or from this long ago, such as "2h".
+
+        Raises `SqlError` if the query is wrong or `loggos[sql]` is not installed, and `TopicError` if a topic cannot be read.
+        """
+        sources = self._sql_sources(self)
+        from loggos.client.sql.session import SqlSession
+
+        with SqlSession(sources, since) as session:
+            return session.table(query, parameters)
 
     @overload
     def config(self, path: str) -> Config[Mapping[str, Any]]: ...

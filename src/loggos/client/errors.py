@@ -55,6 +55,10 @@ class ConfigError(ClientError):
     """Raised when settings that are read from or written to a `Config` znode do not match their declared type."""
 
 
+class SqlError(ClientError):
+    """Raised when an SQL statement is invalid or fails. The message is one line, with a suggestion where there is one."""
+
+
 class LockError(LoggosError):
     """The base class of the exceptions that locks, semaphores, elections and double barriers raise."""
 

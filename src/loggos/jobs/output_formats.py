@@ -16,6 +16,7 @@ import msgspec
 from crc32c import crc32c
 
 from loggos.jobs.records import JobError, OutputFile
+from loggos.lib.tabular.formulas import FORMULA
 
 Encoder = Callable[[list[Any]], bytes]
 Warn = Callable[[str], None]
@@ -206,7 +207,6 @@ class _JsonLines:
 
 _JSON: Final = msgspec.json.Encoder(enc_hook=_plain, order="deterministic")
 _NOT_FINITE: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")  # a MessagePack float with all exponent bits set
-_FORMULA: Final = re.compile(r"(?![+-][\d.]+\Z)[=+@\t\r\n-]")  # how a formula begins (OWASP, "CSV Injection"), numbers aside
 _PLAIN: Final = {str, int, float}
 
 
@@ -265,7 +265,7 @@ class _Csv:
         elif not isinstance(item, tuple | list):
             item = _plain(item) if _is_array(item) else (item,)
         if self._is_for_spreadsheet:
-            return [f"'{cell}" if _FORMULA.match(cell := _field(each)) and not isinstance(each, float) else cell for each in item]
+            return [f"'{cell}" if FORMULA.match(cell := _field(each)) and not isinstance(each, float) else cell for each in item]
         return list(map(_field, item))
 
 

@@ -50,6 +50,12 @@ def find_agent(host: str, port: int, profile: Profile | None) -> str:
     return join_address(host if profile is not None else _loopback_of(agent_host), agent_port)
 
 
+def read_settings(host: str, port: int, profile: Profile | None) -> dict[str, str]:
+    """Return the settings, such as "kafka", of the node with this ZooKeeper address. Raises OSError with the reason."""
+    text = _read_configuration(host, port) if profile is None else read_listeners(host, port, profile, TIMEOUT_S, TIMEOUT_S)
+    return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
+
+
 def _ask_console(host: str, port: int, profile: Profile) -> int:
     """Return the agent's port of a secured node that has no quorum, and so grants no ZooKeeper session, or 0."""
     own = [console for node, console in zip(profile.cluster, profile.consoles, strict=False) if node == join_address(host, port)]

@@ -1,0 +1,114 @@
+"""`loggos sql`, for Loggos or any Kafka. The queries are run by client/sql/."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+from typer import Argument, Option
+
+from loggos.base.errors import ConfigError
+from loggos.cli.exit_codes import warn
+from loggos.cli.framework import CLUSTER_VARIABLE, ProfileOption, choice_option, current_profile, default_cluster
+from loggos.cli.sql_output import FORMATS, choose_output, run_and_print
+from loggos.cli.topic import KAFKA_VARIABLE, Cluster, Servers, _bootstrap_servers
+
+if TYPE_CHECKING:
+    from loggos.client.sql.session import SqlSession
+    from loggos.client.sql.sources import Sources
+
+_SINCE_HELP: Final = "Read topics and metrics only from this long ago (30m, 2h, 7d) or this time in UTC (2026-01-31T12:00)"
+_SPREADSHEET_HELP: Final = "Write CSV that is safe to open in a spreadsheet: text cannot become a formula"
+
+
+def sql(
+    query: Annotated[str | None, Argument(metavar="QUERY", help="SQL statements [default: standard input, or a prompt]")] = None,
+    file: Annotated[Path | None, Option("--file", "-f", metavar="FILE", help="Read the statements from this file")] = None,
+    param: Annotated[list[str] | None, Option(metavar="NAME=VALUE", help="Value of the parameter $NAME; repeatable")] = None,
+    since: Annotated[str | None, Option(metavar="TIME", help=_SINCE_HELP)] = None,
+    format: Annotated[str | None, choice_option(FORMATS, "Output format [default: table, or the suffix of --output]")] = None,
+    as_json: Annotated[bool, Option("--json", help="Print JSON, like --format json")] = False,
+    output: Annotated[str | None, Option("--output", "-o", metavar="FILE", help="Write the result to this local file")] = None,
+    spreadsheet: Annotated[bool, Option("--spreadsheet", help=_SPREADSHEET_HELP)] = False,
+    cluster: Cluster = None,
+    kafka: Servers = None,
+    profile: ProfileOption = None,
+) -> None:
+    """Query topics, tables, files and the cluster's state with DuckDB's SQL, on Loggos or any Kafka.
+
+    The tables are topics.NAME, latest.NAME (each key's newest value), tables.NAME, system.NAME and 'loggos:///PATH'.
+    SHOW TABLES lists them. The fields of JSON values are columns.
+
+    Example: loggos sql "SELECT product, sum(amount) FROM topics.orders GROUP BY product" --since 1h
+    """
+    from loggos.client.sql import require_extra
+
+    require_extra()
+    destination = choose_output(format, output, as_json=as_json, is_for_spreadsheet=spreadsheet)
+    parameters = dict(map(_parse_parameter, param or ()))
+    text = _read_statements(query, file)
+    if text is None and output is not None:
+        raise ConfigError("--output needs a query: give it as an argument, or with --file")
+
+    from loggos.client.sql.session import SqlSession
+
+    with SqlSession(_sources(cluster, kafka), since, warn) as session, _interruptible(session):
+        if text is None:
+            from loggos.cli.sql_prompt import Prompt
+
+            Prompt(session, destination, parameters).run()
+        else:
+            run_and_print(session, text, parameters, destination)
+
+
+def _sources(cluster: str | None, kafka: str | None) -> Sources:
+    """Return the sources for --cluster and --kafka. Brokers that the user has named are not combined with a guessed cluster."""
+    from loggos.client.sql.sources import Sources
+
+    implied = os.environ.get(CLUSTER_VARIABLE) or ("" if os.environ.get(KAFKA_VARIABLE) else default_cluster())
+    return Sources(cluster or ("" if kafka else implied), current_profile(), lambda: _bootstrap_servers(cluster, kafka))
+
+
+def _read_statements(query: str | None, file: Path | None) -> str | None:
+    """Return the SQL text to run, or None if the user is to be prompted."""
+    from loggos.lib.tabular.text import decode_text
+
+    if file is not None:
+        if query is not None:
+            raise ConfigError("there are both a query and --file: give only one of them")
+        try:
+            return decode_text(file.read_bytes(), str(file))
+        except OSError as error:
+            raise ConfigError(f"cannot read {file}: {error.strerror}: check the path") from None
+    if query is not None and query != "-":
+        return query.encode().decode()  # fails early for an argument that is not UTF-8
+    return None if query is None and sys.stdin.isatty() else decode_text(sys.stdin.buffer.read(), "standard input")
+
+
+def _parse_parameter(given: str) -> tuple[str, Any]:
+    """Return the name and the value of a --param. The value is text, which DuckDB converts as it would a string literal."""
+    name, equals, value = given.partition("=")
+    if not equals or not re.fullmatch(r"\w+", name):
+        raise ConfigError(f"--param {given!r} is not a parameter: write NAME=VALUE, and $NAME in the query")
+    return name, value
+
+
+@contextmanager
+def _interruptible(session: SqlSession) -> Iterator[None]:
+    """Make Ctrl-C also stop DuckDB's other threads, which may be waiting for a broker."""
+
+    def interrupt(*_: object) -> None:
+        session.interrupt()
+        raise KeyboardInterrupt
+
+    previous = signal.signal(signal.SIGINT, interrupt)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, previous)

@@ -1,0 +1,150 @@
+"""Splits SQL text into statements, and finds the names of the cluster's tables in them.
+
+DuckDB cannot do this for us. Its `get_table_names` fails on parameters and on `JOIN … USING`, its names ignore case where topics'
+do not, and it reads `topics.page-views` as a subtraction. Nothing here is a security check: that is left to DuckDB's parser.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+SCHEMAS: Final = ("topics", "latest", "tables", "system")
+
+_TOKEN: Final = re.compile(
+    r"""
+      (?P<space>\s+|--[^\n]*|/\*.*?\*/)
+    | (?P<string>[eE]'(?:[^'\\]|\\.|'')*+'|'(?:[^']|'')*+'|\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$)
+    | (?P<quoted>"(?:[^"]|"")*+")
+    | (?P<unclosed>(?:['"]|/\*|\$(?:[^\W\d]\w*)?\$).*)
+    | (?P<word>\w+)
+    | (?P<symbol>->|.)
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+_TABLE: Final = re.compile(
+    rf'("?)(?P<schema>{"|".join(SCHEMAS)})\1\s*\.\s*(?:"(?P<quoted>(?:[^"]|"")+)"|(?P<bare>\w+(?:[.-]\w+)*))', re.IGNORECASE
+)
+_BEFORE_TABLE: Final = {"join", "describe", "desc", "summarize", "show", "table", "copy", "pivot", "unpivot", "using"}
+_AFTER_FROM_CLAUSE: Final = {"select", "where", "group", "having", "window", "qualify", "order", "limit", "returning", "values"}
+_FUNCTIONS_WITH_FROM: Final = {"extract", "trim", "substring", "overlay"}
+_BEFORE_OPERAND: Final = {
+    *"([,=<>+-/|:",
+    *("select", "distinct", "by", "where", "having", "qualify", "on", "and", "or", "not", "between"),
+    *("case", "when", "then", "else", "exclude"),
+}
+
+
+class TableName(NamedTuple):
+    """A table of the cluster. `schema` is one of SCHEMAS, and the case of `name` matters."""
+
+    schema: str
+    name: str
+
+    def __str__(self) -> str:
+        is_plain = re.fullmatch(r"[A-Za-z_]\w*", self.name)
+        return f"{self.schema}.{self.name if is_plain else quote_name(self.name)}"
+
+
+@dataclass(slots=True)
+class _Level:
+    """The state of the search for tables inside one pair of brackets."""
+
+    function: str = ""  # the word before the opening bracket
+    is_in_from_clause: bool = False
+
+
+def quote_name(name: str) -> str:
+    """Return `name` as an SQL identifier."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def quote_text(text: str) -> str:
+    """Return `text` as an SQL string literal."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def _tokens(text: str) -> Iterator[re.Match[str]]:
+    return (token for token in _TOKEN.finditer(text) if token.lastgroup != "space")
+
+
+def words_of(statement: str) -> list[str]:
+    """Return the statement's keywords, names and symbols in lower case, without its strings and comments."""
+    return [token[0].strip('"').lower() for token in _tokens(statement) if token.lastgroup in ("word", "quoted", "symbol")]
+
+
+def is_complete(text: str) -> bool:
+    """Return whether `text` has no unfinished statement: it is empty, or ends with a semicolon outside strings and comments."""
+    return all(token[0] == ";" for token in list(_tokens(text))[-1:])
+
+
+def on_one_line(text: str) -> str:
+    """Return `text` with a space in place of each comment, and of each line break outside strings."""
+    return _TOKEN.sub(lambda token: " " if token.lastgroup == "space" else token[0], text).strip()
+
+
+def split_statements(text: str) -> list[str]:
+    """Return the statements of `text`. Each is preceded by empty lines, so that its line numbers are those in `text`."""
+    statements = []
+    start = None
+    end = 0
+    for token in [*_tokens(text), None]:
+        if token is not None and token[0] != ";":
+            start = token.start() if start is None else start
+            end = token.end()
+        elif start is not None:
+            statements.append("\n" * text.count("\n", 0, start) + text[start:end])
+            start = None
+    return statements
+
+
+def rewrite(statement: str, view_of: Callable[[TableName], str]) -> tuple[str, list[TableName]]:
+    """Return the statement as DuckDB needs it, and the cluster's tables that it names.
+
+    Each table is replaced by `view_of(table)`. The reserved word `offset` is quoted where it can only mean the column.
+    """
+    pieces: list[str] = []
+    tables: dict[TableName, None] = {}
+    copied = 0
+    for token, previous, may_be_table in _tokens_in_context(statement):
+        if may_be_table and (found := _TABLE.match(statement, token.start())):
+            table = TableName(found["schema"].lower(), found["bare"] or found["quoted"].replace('""', '"'))
+            tables[table] = None
+            pieces += [statement[copied : token.start()], view_of(table)]
+            copied = found.end()
+        elif token[0].lower() == "offset" and previous in _BEFORE_OPERAND:
+            pieces += [statement[copied : token.start()], '"offset"']
+            copied = token.end()
+    return "".join([*pieces, statement[copied:]]), list(tables)
+
+
+def _tokens_in_context(statement: str) -> Iterator[tuple[re.Match[str], str, bool]]:
+    """Yield each token, the text of the one before it, and whether a table can start there.
+
+    Elsewhere `topics.partitions` is a column, as in `SELECT topics.partitions FROM system.topics`.
+    """
+    levels = [_Level()]
+    previous = ""
+    may_be_table = False
+    table_end = 0
+    for token in _tokens(statement):
+        if token.start() < table_end:  # The words in `topics.new-order` are no keywords.
+            continue
+        yield token, previous, may_be_table
+        if may_be_table and (table := _TABLE.match(statement, token.start())):
+            table_end = table.end()
+        word = "" if previous == "." else token[0].lower()
+        level = levels[-1]
+        if word in ("(", "[", "{"):
+            levels.append(_Level(previous))
+        elif word == "from":
+            may_be_table = previous != "distinct" and level.function not in _FUNCTIONS_WITH_FROM
+            level.is_in_from_clause |= may_be_table
+        else:
+            may_be_table = word in _BEFORE_TABLE or (word == "," and level.is_in_from_clause)
+            level.is_in_from_clause &= word not in _AFTER_FROM_CLAUSE
+        if word in (")", "]", "}") and len(levels) > 1:
+            levels.pop()
+        previous = word

@@ -1,0 +1,28 @@
+"""`tables.NAME`: a view on the Parquet files of an Iceberg table's current snapshot."""
+
+from __future__ import annotations
+
+import glob
+from importlib.util import find_spec
+from typing import Any
+
+from loggos.client.errors import SqlError
+from loggos.client.sql.sources import Sources
+from loggos.client.sql.statements import quote_name, quote_text
+
+
+def table_view(sources: Sources, name: str, source: str) -> tuple[Any, str]:
+    """Return an empty Arrow table, to be registered as `source`, and the query that defines the table. Raises TableNotFound.
+
+    The empty table supplies the columns that no file has yet.
+    """
+    if find_spec("pyiceberg") is None:
+        raise SqlError("tables need pyiceberg: pip install 'loggos[sql]'")
+    from loggos.client.tables.snapshots import read_snapshot  # Importing pyiceberg takes longer than most queries.
+
+    snapshot = read_snapshot(sources.client(), name)
+    rows = f"FROM {source}"
+    if snapshot.files:
+        urls = ", ".join(quote_text(f"loggos://{glob.escape(file.path)}") for file in snapshot.files)
+        rows += f" UNION ALL BY NAME FROM read_parquet([{urls}], union_by_name = true, hive_partitioning = false)"
+    return snapshot.schema.empty_table(), f"SELECT {', '.join(map(quote_name, snapshot.schema.names))} FROM ({rows})"
