@@ -23,6 +23,7 @@ RESOURCES: Final = {
     "streams": (ResourceType.TOPIC, ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID),
     "files": (ResourceType.FILE,),
     "jobs": (ResourceType.ZNODE,),
+    "tables": (ResourceType.ZNODE, ResourceType.FILE, ResourceType.GROUP),
     "fleet": (ResourceType.FLEET,),
     "topics": (ResourceType.TOPIC,),
     "groups": (ResourceType.GROUP,),
@@ -74,6 +75,8 @@ def make_grants(who: str, service: str, prefix: str, operations: Sequence[str], 
     if service not in RESOURCES:
         raise ConfigError(f"there is no service {service!r}: choose from {', '.join(RESOURCES)}")
     subject = who if ":" in who else f"user:{who}"
+    if service == "tables":
+        return _table_grants(subject, prefix, _words(operations) or ["read", "write"], is_deny)
     default = ["read", "write"] if service == "jobs" else ["all"]  # with ALTER, a user could lock others' jobs out
     grants = []
     for resource in RESOURCES[service]:
@@ -84,6 +87,26 @@ def make_grants(who: str, service: str, prefix: str, operations: Sequence[str], 
     if not grants:
         raise ConfigError(f"{service} has no operation {', '.join(operations)}: leave out --op, or name another")
     return list(dict.fromkeys(grants))
+
+
+def _table_grants(subject: str, table: str, words: Sequence[str], is_deny: bool) -> list[Grant]:
+    """Return the grants on the pointer, the files and the sink's consumer group of one table, or of all."""
+    from loggos.client.tables.pointers import FILES_ROOT, ROOT, check_name
+    from loggos.client.tables.progress import GROUP_PREFIX
+
+    if unknown := set(words) - {"read", "write"}:
+        raise ConfigError(f"tables has no operation {min(unknown)}: choose from read, write")
+    name = "" if table in ("", WILDCARD) else check_name(table)
+    grants = [
+        Grant(subject, resource, f"{root}/{name}".rstrip("/"), operation, True, is_deny)
+        for resource, root in ((ResourceType.ZNODE, ROOT), (ResourceType.FILE, FILES_ROOT))
+        for word in dict.fromkeys(words)
+        for operation in _SHORTHANDS[word][resource]
+    ]
+    if "write" in words:
+        for operation in (Operation.READ, Operation.DELETE):
+            grants.append(Grant(subject, ResourceType.GROUP, GROUP_PREFIX + name, operation, not name, is_deny))
+    return grants
 
 
 def _resource_name(service: str, resource: ResourceType, prefix: str) -> str:
@@ -159,7 +182,7 @@ def grant(
 
     `streams` stands for the topics, consumer groups and transactional ids with the prefix. The grant also applies to clients
     that are connected. `fleet` stands for the services, tasks, queues and secrets with the prefix. A user who may submit
-    them can run any code on the nodes.
+    them can run any code on the nodes. `tables` takes the whole name of a table, or no name for all tables.
 
     Example: loggos grant alice streams orders
 

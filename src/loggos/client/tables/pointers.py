@@ -13,6 +13,7 @@ import json
 import posixpath
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any, Final
@@ -168,6 +169,8 @@ class Pointers:
         self.delete(pointer)
         for directory in directories:
             files.api.delete(directory, True)
+        with suppress(OSError):  # It is missing, or already holds a new table.
+            files.rm_file(parent)
 
     def _request(self, start: Callable[[str], Any], path: str) -> Any:
         """Return the reply to an idempotent request about a znode, or None if the znode does not exist."""

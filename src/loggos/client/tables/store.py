@@ -34,7 +34,7 @@ from loggos.client.tables.catalog import NO_RETRIES, new_location
 from loggos.client.tables.columns import RECORD_SCHEMA
 from loggos.client.tables.data_files import write_data_file
 from loggos.client.tables.file_io import TableFileIO
-from loggos.client.tables.pointers import Pointer, Pointers, TableError
+from loggos.client.tables.pointers import Pointer, Pointers, TableError, path_of
 from loggos.client.tables.policy import KEEP_MS, LiveFile, snapshots_to_keep
 
 KEEP_PROPERTY: Final = "history.expire.max-snapshot-age-ms"
@@ -97,7 +97,11 @@ class TableStore:
         location = new_location(self._pointers, self.name)
         metadata = new_table_metadata(schema, _BY_DAY, UNSORTED_SORT_ORDER, location, {**NO_RETRIES, **properties})
         metadata = metadata.model_copy(update={"last_updated_ms": now_ms})
-        return Version(self._pointers.create(self.name, self._write_metadata(metadata, 0)), metadata)
+        try:
+            return Version(self._pointers.create(self.name, self._write_metadata(metadata, 0)), metadata)
+        except VersionChanged:
+            self.io.fs.rm(path_of(location), recursive=True)
+            raise
 
     def swap(self, base: Version, metadata: Any) -> Version:
         """Make `metadata` the version after `base` (rule S2). Raises VersionChanged or OutcomeUnknown."""

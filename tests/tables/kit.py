@@ -1,0 +1,73 @@
+"""What the tests of the sink share. Tables are read back through pyiceberg's own scan."""
+
+import json
+import time
+import uuid
+
+import pyarrow as pa
+
+from loggos.client.streams.arrow_batches import SCHEMA, OffsetRange
+from loggos.client.tables.catalog import LoggosCatalog
+from loggos.client.tables.pointers import Pointers
+from loggos.client.tables.policy import DAY_MS
+from loggos.client.tables.summary import describe
+
+
+def new_name():
+    return f"t{uuid.uuid4().hex[:12]}"
+
+
+def load(client, name):
+    return LoggosCatalog(cluster=client).load_table(name)
+
+
+def summary(client, name):
+    pointers = Pointers(client)
+    return describe(pointers, pointers.get(name))
+
+
+def column(client, name, field="n"):
+    """The values of a column, ordered by partition and offset."""
+    rows = load(client, name).scan().to_arrow().sort_by([("_partition", "ascending"), ("_offset", "ascending")])
+    return rows[field].to_pylist()
+
+
+def batch_of(values, start=0):
+    records = [{"partition": 0, "offset": offset, "value": value} for offset, value in enumerate(values, start)]
+    return pa.RecordBatch.from_pylist(records, SCHEMA)
+
+
+class Clock:
+    """A wall clock that only the test advances. It starts at the last midnight, as files get their times from the real one."""
+
+    def __init__(self):
+        self.ms = int(time.time() * 1000) // DAY_MS * DAY_MS
+
+    def __call__(self):
+        return self.ms
+
+
+class Numbers:
+    """A source of one partition with `end` records, of which the one at offset N is {"n": N}."""
+
+    topic = "numbers"
+
+    def __init__(self, end=0):
+        self.end = end
+
+    def topic_id(self):
+        return "id"
+
+    def available(self, positions):
+        return [OffsetRange(0, 0, self.end)]
+
+    def read(self, ranges):
+        for _, start, end in ranges:
+            for first in range(start, end, 100):
+                yield batch_of([json.dumps({"n": n}).encode() for n in range(first, min(first + 100, end))], first)
+
+    def show_lag(self, group, offsets):
+        pass
+
+    def close(self):
+        pass
