@@ -75,6 +75,11 @@ def test_the_webhdfs_guide(tmp_path):
     assert "/docs/README.md" in listing
 
 
+def test_the_tables_guide(tmp_path):
+    _, _, query, *_ = run_page("docs/guides/tables.md", tmp_path)
+    assert "coffee" in query and "$.pieces" in query
+
+
 def test_the_planning_guide(tmp_path):
     page = (ROOT / "docs/guides/planning.md").read_text("utf-8")
     (tmp_path / "intent.toml").write_text(page.split("```toml\n")[1].split("```")[0], "utf-8")

@@ -13,7 +13,7 @@ def _filesystem(location: str) -> LoggosFileSystem | None:
     return LoggosFileSystem(location.split("/")[2]) if location.startswith("loggos://") else None
 
 
-class LoggosFileIO(FsspecFileIO):  # type: ignore[misc]
+class LoggosFileIO(FsspecFileIO):
     """Adds `loggos://` locations to those that pyiceberg's FsspecFileIO supports."""
 
     def new_input(self, location: str) -> Any:

@@ -33,7 +33,7 @@ Identifier = str | tuple[str, ...]
 NO_RETRIES: Final = {"commit.retry.num-retries": "0"}  # rule S3
 
 
-class LoggosCatalog(MetastoreCatalog):  # type: ignore[misc]
+class LoggosCatalog(MetastoreCatalog):
     """Creates, loads and changes a cluster's Iceberg tables. A table is identified as "tables.NAME", or just as "NAME".
 
     Without `cluster`, the catalog opens a connection of its own, which `close` ends.
@@ -117,7 +117,7 @@ class LoggosCatalog(MetastoreCatalog):  # type: ignore[misc]
             raise conflict from None
         except OutcomeUnknown as error:
             raise CommitStateUnknownException(str(error)) from error
-        return CommitTableResponse(**{"metadata": staged.metadata, "metadata-location": staged.metadata_location})
+        return CommitTableResponse.model_validate({"metadata": staged.metadata, "metadata-location": staged.metadata_location})
 
     def drop_table(self, identifier: Identifier) -> None:
         """Remove a table from the catalog, and keep its files."""

@@ -81,7 +81,7 @@ def _row_groups(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.Table]:
         yield pa.Table.from_batches(group)
 
 
-def _statistics(footer: Any, schema: Schema) -> dict[str, dict[int, Any]]:
+def _statistics(footer: Any, schema: Schema) -> dict[str, Any]:
     """Return the counts and bounds by field id, with which query engines skip files."""
     found: dict[str, dict[int, Any]] = {"value_counts": {}, "null_value_counts": {}, "lower_bounds": {}, "upper_bounds": {}}
     for number, field in enumerate(schema.fields):

@@ -16,7 +16,7 @@ CLUSTER_PROPERTY: Final = "loggos.cluster"
 PROFILE_PROPERTY: Final = "loggos.profile"
 
 
-class TableFileIO(FileIO):  # type: ignore[misc]
+class TableFileIO(FileIO):
     """Reads and writes the files below /tables of one cluster, and rejects all other locations.
 
     Unless `fs` is given, the properties `loggos.cluster` (ZooKeeper addresses) and `loggos.profile` (a path) select the cluster.
@@ -41,7 +41,7 @@ class TableFileIO(FileIO):  # type: ignore[misc]
         self.fs.rm_file(path_of(location if isinstance(location, str) else location.location))
 
 
-class TableFile(InputFile, OutputFile):  # type: ignore[misc]
+class TableFile(InputFile, OutputFile):
     """A file of a table, as both of pyiceberg's file interfaces."""
 
     def __init__(self, location: str, fs: LoggosFileSystem) -> None:

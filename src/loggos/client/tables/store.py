@@ -12,10 +12,10 @@ from __future__ import annotations
 import posixpath
 import re
 import uuid
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import takewhile
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 from pyiceberg.exceptions import ValidationError
@@ -37,6 +37,7 @@ from loggos.client.tables.file_io import TableFileIO
 from loggos.client.tables.pointers import Pointer, Pointers, TableError, path_of
 from loggos.client.tables.policy import KEEP_MS, LiveFile, snapshots_to_keep
 
+T = TypeVar("T")
 KEEP_PROPERTY: Final = "history.expire.max-snapshot-age-ms"
 OLD_METADATA_KEPT: Final = 20  # a reader opens the metadata file right after it has read the pointer
 _NUMBERED: Final = re.compile(r"s([0-9]+)-[0-9a-f]{32}\..+")
@@ -62,11 +63,16 @@ def keep_ms_of(metadata: Any) -> int:
     return int(metadata.properties.get(KEEP_PROPERTY, KEEP_MS))
 
 
-def kept_snapshots(metadata: Any, now_ms: int) -> list[Snapshot]:
+def _kept_snapshots(metadata: Any, now_ms: int) -> list[Snapshot]:
     """Return the snapshots that have not expired. One that a branch or a tag names never does."""
     kept = snapshots_to_keep([each.timestamp_ms for each in metadata.snapshots], now_ms, keep_ms_of(metadata))
     named = {reference.snapshot_id for reference in metadata.refs.values()}
     return [each for index, each in enumerate(metadata.snapshots) if index in kept or each.snapshot_id in named]
+
+
+def _model(kind: Callable[..., T], **fields: Any) -> T:
+    """Create one of pyiceberg's models. Type checkers know their fields only by the JSON names, which have hyphens."""
+    return kind(**fields)
 
 
 class TableStore:
@@ -192,7 +198,7 @@ class Commit:
         self._expire_snapshots(now_ms)
         if self._metadata == before:
             return self._base
-        previous = MetadataLogEntry(metadata_file=self._base.pointer.location, timestamp_ms=before.last_updated_ms)
+        previous = _model(MetadataLogEntry, metadata_file=self._base.pointer.location, timestamp_ms=before.last_updated_ms)
         log = [*before.metadata_log, previous]
         self._update(last_updated_ms=time_ms, metadata_log=log[-OLD_METADATA_KEPT:])
         try:
@@ -213,7 +219,8 @@ class Commit:
 
     def _add_snapshot(self, time_ms: int) -> None:
         metadata = self._metadata
-        snapshot = Snapshot(
+        snapshot = _model(
+            Snapshot,
             snapshot_id=self._snapshot_id,
             parent_snapshot_id=metadata.current_snapshot_id,
             sequence_number=self._sequence_number,
@@ -222,10 +229,10 @@ class Commit:
             summary=self._summary(),
             schema_id=metadata.current_schema_id,
         )
-        head = SnapshotRef(snapshot_id=self._snapshot_id, snapshot_ref_type=SnapshotRefType.BRANCH)
+        head = _model(SnapshotRef, snapshot_id=self._snapshot_id, snapshot_ref_type=SnapshotRefType.BRANCH)
         self._update(
             snapshots=[*metadata.snapshots, snapshot],
-            snapshot_log=[*metadata.snapshot_log, SnapshotLogEntry(snapshot_id=self._snapshot_id, timestamp_ms=time_ms)],
+            snapshot_log=[*metadata.snapshot_log, _model(SnapshotLogEntry, snapshot_id=self._snapshot_id, timestamp_ms=time_ms)],
             refs={**metadata.refs, MAIN_BRANCH: head},
             current_snapshot_id=self._snapshot_id,
             last_sequence_number=self._sequence_number,
@@ -267,7 +274,7 @@ class Commit:
         return Summary(operation, **{key: str(count) for key, count in counts.items() if count or key.startswith("total")})
 
     def _expire_snapshots(self, now_ms: int) -> None:
-        snapshots = kept_snapshots(self._metadata, now_ms)
+        snapshots = _kept_snapshots(self._metadata, now_ms)
         ids = {snapshot.snapshot_id for snapshot in snapshots}
         # The log must have no holes, or a query as of a time would get an earlier snapshot in place of an expired one.
         log = list(takewhile(lambda entry: entry.snapshot_id in ids, reversed(self._metadata.snapshot_log)))
