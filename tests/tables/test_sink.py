@@ -117,10 +117,9 @@ def test_a_running_sink_finds_added_partitions(cluster, client, admin, topic):
 def test_retention_stops_the_sink_until_the_gap_is_accepted(cluster, client, topic):
     new_sink(client, topic).run()
     send(cluster.kafka, topic, range(3, 8))
-    deleter = AdminClient({"bootstrap.servers": cluster.kafka})
-    (deleted,) = deleter.delete_records([TopicPartition(topic, 0, 6)]).values()
-    deleted.result()
-    del deleter  # The traceback below would keep it running.
+    with AdminClient({"bootstrap.servers": cluster.kafka}) as deleter:
+        (deleted,) = deleter.delete_records([TopicPartition(topic, 0, 6)]).values()
+        deleted.result()
     with pytest.raises(RecordsMissing, match=r"offsets 3 to 5 of partition 0.*--skip-missing"):
         new_sink(client, topic).run()
     new_sink(client, topic, skip_missing=True).run()

@@ -137,9 +137,7 @@ class LoggosCatalog(MetastoreCatalog):
         return False
 
     def _unsupported(self, *arguments: Any, **options: Any) -> NoReturn:
-        raise NotImplementedError(
-            "this catalog has one fixed namespace and no views, and cannot rename, register or stage tables"
-        )
+        raise TableError("this catalog has one fixed namespace and no views, and cannot rename, register or stage tables")
 
     create_namespace = drop_namespace = update_namespace_properties = _unsupported
     register_table = rename_table = create_table_transaction = _unsupported
