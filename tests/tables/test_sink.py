@@ -79,6 +79,7 @@ def test_odd_records_and_wild_timestamps_make_one_file(cluster, client, topic):
     for day in range(1, 20_000, 100):
         producer.produce(topic, b"{}", timestamp=day * DAY_MS)
     producer.flush()
+    del producer  # The cache of pyiceberg's filter parser keeps this frame alive.
     new_sink(client, topic).run()
     table = summary(client, topic)
     assert (table["rows"], table["errors"], table["files"]) == (205, 1, 1)
