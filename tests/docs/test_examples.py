@@ -70,6 +70,12 @@ def test_the_fleet_guide(tmp_path):
     assert "kind: Deployment" in (tmp_path / "deploy/kubernetes.yaml").read_text("utf-8").replace('"', "")
 
 
+def test_the_sql_guide(tmp_path):
+    outputs = run_page("docs/guides/sql.md", tmp_path)
+    assert "topics.orders" in "".join(outputs)
+    assert (tmp_path / "orders.parquet").read_bytes().startswith(b"PAR1")
+
+
 def test_the_webhdfs_guide(tmp_path):
     (listing,) = run_page("docs/guides/webhdfs.md", tmp_path)
     assert "/docs/README.md" in listing

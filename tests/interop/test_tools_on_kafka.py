@@ -68,3 +68,18 @@ def test_commands_and_client(servers: str) -> None:
         run(servers, "topic rm orders --yes")
         run(servers, "topic create orders --partitions 2")
         assert orders.send(b"again", key="k").offset == 0
+
+
+def test_sql(servers: str) -> None:
+    from tests.sql.records import plain_read, write_history
+
+    write_history(servers, "history")
+    words = ["sql", "SELECT partition, offset, key, n FROM topics.history ORDER BY ALL", "--json", "--kafka", servers]
+    rows = json.loads(CliRunner().invoke(app, words, catch_exceptions=False).stdout)
+    assert [tuple(row.values()) for row in rows] == plain_read(servers, "history")
+    assert run(servers, "sql --since 1h --format csv", b"SELECT count(*) AS n FROM topics.history").stdout == f"n\n{len(rows)}\n"
+    assert "history" in run(servers, "sql", b"FROM system.partitions; FROM system.groups; FROM latest.history").stdout
+    with pytest.raises(LoggosError, match=r"did you mean topics\.history"):
+        run(servers, "sql", b"FROM topics.histor")
+    with pytest.raises(LoggosError, match="name a Loggos cluster"):
+        run(servers, "sql", b"FROM system.tasks")

@@ -192,6 +192,28 @@ def _tls(
     _measure(context, lambda: tls.run(options), as_json, record)
 
 
+@bench_app.command("sql", cls=_Benchmark)
+def _sql(
+    context: typer.Context,
+    percent: Percent = 100,
+    repeats: Repeats = 3,
+    data: Data = None,
+    as_json: JsonOption = False,
+    record: Record = None,
+) -> None:
+    """Measure the client's CPU per record for SQL and the table sink.
+
+    Example: loggos bench sql --percent 10
+    """
+    from loggos.client.sql import require_extra
+
+    require_extra()
+    from loggos.bench import sql
+
+    options = workspace.SuiteOptions(False, None, percent / 100, repeats, data, _progress)
+    _measure(context, lambda: sql.run(options), as_json, record)
+
+
 @bench_app.command("proxy", cls=_Benchmark)
 def _proxy(
     context: typer.Context, seconds: Seconds = 3.0, repeats: Repeats = 5, as_json: JsonOption = False, record: Record = None

@@ -64,7 +64,8 @@ class System(NamedTuple):
 
 
 @contextmanager
-def _running(data: Path, base_port: int, *, is_secure: bool) -> Iterator[System]:
+def running_system(data: Path, base_port: int, *, is_secure: bool) -> Iterator[System]:
+    """Run `loggos up` for the `with` block, and connect to it. Raises ClusterError if it does not start."""
     words = ["up", "--json", "--data", str(data), "--base-port", str(base_port), *(["--secure"] if is_secure else [])]
     with subprocess.Popen([sys.executable, "-m", "loggos", *words], stdout=subprocess.PIPE, env=child_environment()) as process:
         try:
@@ -240,8 +241,8 @@ def run(options: workspace.SuiteOptions) -> Report:
         report.facts["systems"] = f"Loggos {__version__}: `loggos up` and `loggos up --secure`"
         report.facts["method"] = f"CPU of all server processes; medians of {options.repeats} rounds in turns, after a warm-up"
         report.notes += host_probe.warnings()
-        plain = stack.enter_context(_running(home / "plain", port := free_base_port(), is_secure=False))
-        secured = stack.enter_context(_running(home / "secured", free_base_port([port]), is_secure=True))
+        plain = stack.enter_context(running_system(home / "plain", port := free_base_port(), is_secure=False))
+        secured = stack.enter_context(running_system(home / "secured", free_base_port([port]), is_secure=True))
         try:
             report.tables.append(_cpu_table(plain, secured, options))
             count = max(int(STORM_CLIENTS * options.share), 1)

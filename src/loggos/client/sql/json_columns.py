@@ -62,40 +62,53 @@ class JsonColumns:
         return members
 
     def _expression(self, values: list[Any], path: tuple[str, ...]) -> str:
-        pointer = "".join("/" + key.replace("~", "~0").replace("/", "~1") for key in path)  # RFC 6901
-        self._pointers.append(pointer)
+        self._pointers.append(_pointer(path))
         text = f"fields[{len(self._pointers)}]"
         counts = Counter(float if type(value) is int else type(value) for value in values if value is not None)
         kind = max(_KINDS, key=lambda each: counts[each]) if counts else str
         if kind is str:
             return text
         if kind is dict:
-            expected = "an object"
-            converted = self._object(text, [value for value in values if type(value) is dict], path)
-        else:
-            expected, converted = _conversion(text, kind, values)
-        original = f"value->>{quote_text(path[0] if len(path) == 1 and path[0].isidentifier() else pointer)}"
-        warning = f"{'.'.join(path)} in {self._table} is NULL where it is not {expected}: {original} has every value as text"
-        report = f"CASE WHEN {text} IS NULL THEN NULL WHEN {MISFIT}({quote_text(warning)}, {text}) THEN NULL END"
-        return f"coalesce({converted}, {report})"
+            return self._object(text, [value for value in values if type(value) is dict], path)
+        expected, fits, converted = _conversion(text, kind, values)
+        return f"CASE WHEN {fits} THEN {converted} {self._misfit(text, path, expected)} END"
 
     def _object(self, text: str, objects: list[dict[str, Any]], path: tuple[str, ...]) -> str:
         is_small = len({key for each in objects for key in each}) <= STRUCT_FIELDS_MAX
         is_within_limits = len(path) <= STRUCT_DEPTH_MAX and len(self._pointers) < FIELDS_MAX
         if is_small and is_within_limits and (members := self._members(objects, path, set())):
             packed = ", ".join(f"{quote_name(name)} := {expression}" for name, expression in members.items())
-            return f"CASE WHEN starts_with({text}, '{{') THEN struct_pack({packed}) END"
-        return f"TRY_CAST({text} AS JSON)"
+            return f"CASE WHEN starts_with({text}, '{{') THEN struct_pack({packed}) {self._misfit(text, path, 'an object')} END"
+        return as_json(text)
+
+    def _misfit(self, text: str, path: tuple[str, ...], expected: str) -> str:
+        """Return the last branches of a CASE, which give NULL and report the field unless it is absent."""
+        is_plain = len(path) == 1 and path[0].isidentifier()
+        original = f"value->>{quote_text(path[0] if is_plain else _pointer(path))}"
+        warning = f"{'.'.join(path)} in {self._table} is NULL where it is not {expected}: {original} has every value as text"
+        return f"WHEN {text} IS NULL THEN NULL WHEN {MISFIT}({quote_text(warning)}, {text}) THEN NULL"
 
 
-def _conversion(text: str, kind: type, values: list[Any]) -> tuple[str, str]:
-    """Return the type of a field that is no object, in words, and SQL that converts `text` to it or else gives NULL."""
+def as_json(text: str) -> str:
+    """Return SQL that converts `text` to JSON. What is malformed becomes a JSON string, on which no JSON function fails."""
+    return f"coalesce(TRY_CAST({text} AS JSON), to_json({text}))"
+
+
+def _pointer(path: tuple[str, ...]) -> str:
+    return "".join("/" + key.replace("~", "~0").replace("/", "~1") for key in path)  # RFC 6901
+
+
+def _conversion(text: str, kind: type, values: list[Any]) -> tuple[str, str, str]:
+    """Return the type of a field that is no object in words, SQL that checks `text` for it, and SQL that converts it."""
     if kind is bool:
-        return "a boolean", f"CASE {text} WHEN 'true' THEN true WHEN 'false' THEN false END"
+        return "a boolean", f"{text} IN ('true', 'false')", f"{text} = 'true'"
     if kind is list:
         items = {type(item) for value in values if type(value) is list for item in value}
-        return "an array", f"TRY_CAST(TRY_CAST({text} AS JSON) AS {'VARCHAR' if items == {str} else 'JSON'}[])"
+        array = f"TRY_CAST(TRY_CAST({text} AS JSON) AS {'VARCHAR' if items == {str} else 'JSON'}[])"
+        return "an array", f"{array} IS NOT NULL", array
+    number = f"TRY_CAST({text} AS DOUBLE)"
     if any(type(value) is float for value in values):
-        return "a number", f"CASE WHEN isfinite(TRY_CAST({text} AS DOUBLE)) THEN TRY_CAST({text} AS DOUBLE) END"
-    integer = "HUGEINT" if any(type(value) is int and value.bit_length() > 63 for value in values) else "BIGINT"
-    return "an integer", f"CASE WHEN TRY_CAST({text} AS DOUBLE) % 1 = 0 THEN TRY_CAST({text} AS {integer}) END"
+        return "a number", f"isfinite({number})", number
+    is_huge = any(type(value) is int and value.bit_length() > 63 for value in values)
+    integer = f"TRY_CAST({text} AS {'HUGEINT' if is_huge else 'BIGINT'})"
+    return "an integer", f"{integer} = {number}", integer

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from loggos.client.sql.statements import TableName, words_of
 
+Columns = Mapping[TableName, Sequence[str]]  # of the tables that a statement reads
 MESSAGE_CHARS_MAX: Final = 400  # DuckDB quotes whole values, and lists every overload of a function
 _KEYWORDS: Final = (
     *("select", "from", "where", "group", "order", "having", "limit", "join", "distinct"),
@@ -32,7 +33,7 @@ def unknown_table(written: str, known: Sequence[TableName]) -> str:
     return f"there is no table {written}: SHOW TABLES lists them"
 
 
-def explain(error: str, statement: str, tables: Sequence[TableName], known: Callable[[], Sequence[TableName]]) -> str:
+def explain(error: str, statement: str, tables: Columns, known: Callable[[], Sequence[TableName]]) -> str:
     """Return the message for DuckDB's `error` in a statement that reads `tables`. `known()` lists all of the cluster's."""
     if "Traceback (most recent call last)" in error:  # from the file system; its exception is the first line without indent
         error = next((line for line in error.splitlines()[1:] if not line.startswith(" ")), error)
@@ -49,14 +50,16 @@ def explain(error: str, statement: str, tables: Sequence[TableName], known: Call
     return f"line {line[1]}: {message}" if line and "\n" in statement else message
 
 
-def _column_advice(column: str, error: str, tables: Sequence[TableName]) -> str:
+def _column_advice(column: str, error: str, tables: Columns) -> str:
     candidates = re.findall(r'"(.+?)"', error.partition("Candidate bindings")[2].partition("\n")[0])
+    candidates += [name for names in tables.values() for name in names if name != column]
     if near := difflib.get_close_matches(column, candidates, 1):
         return f"did you mean {near[0]}?"
     if len(tables) != 1:
         return "DESCRIBE lists the columns of a table, and text needs 'single quotes'"
-    is_topic = tables[0].schema in ("topics", "latest")
-    return f"DESCRIBE {tables[0]} lists them" + (f", and value->>'{column}' reads a rare JSON field" if is_topic else "")
+    (table,) = tables
+    is_topic = table.schema in ("topics", "latest")
+    return f"DESCRIBE {table} lists them" + (f", and value->>'{column}' reads a rare JSON field" if is_topic else "")
 
 
 def _syntax_advice(message: str, statement: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import count
 from typing import IO, Any, Final
 
@@ -23,10 +23,15 @@ class Result:
 
     def __init__(self, relation: Any) -> None:
         self._relation = relation
+        self._readers = ExitStack()
         self.columns = _distinct(relation.columns)
         self.types = [str(kind) for kind in relation.types]
         self.is_plan = self.columns == ["explain_key", "explain_value"]
         self.is_number = [kind.id.removeprefix("u") in _NUMBER_TYPES for kind in relation.types]
+
+    def close(self) -> None:
+        """Stop the query if its rows have not all been read."""
+        self._readers.close()
 
     def table(self) -> pa.Table:
         """Return all rows. A sum of integers is an int64 if it fits, where DuckDB would give pandas Decimal objects."""
@@ -47,7 +52,7 @@ class Result:
         from pyarrow.parquet import ParquetWriter
 
         names = [f"#{position} AS {quote_name(name)}" for position, name in enumerate(self.columns, 1)]
-        reader = self._relation.project(", ".join(names)).to_arrow_reader(group_rows)
+        reader = self._readers.enter_context(self._relation.project(", ".join(names)).to_arrow_reader(group_rows))
         with ParquetWriter(file, reader.schema, compression="zstd") as writer:
             for batch in _batches(reader):
                 writer.write_batch(batch)
@@ -55,14 +60,19 @@ class Result:
     def text_rows(self, rows_max: int | None = None) -> Iterator[tuple[str | None, ...]]:
         """Yield the rows, or the first `rows_max`, with every value as text and NULL as None."""
         texts = self._relation.project(", ".join(f"#{position + 1}::VARCHAR" for position in range(len(self.columns))))
-        return _rows(texts if rows_max is None else texts.limit(rows_max))
+        return self._rows(texts if rows_max is None else texts.limit(rows_max))
 
     def json_rows(self) -> Iterator[str]:
         """Yield each row as a JSON object on one line. NaN and infinity become null, because JSON has neither."""
         members = ", ".join(f"{quote_text(name)}, #{position}" for position, name in enumerate(self.columns, 1))
-        for (line,) in _rows(self._relation.project(f"json_object({members})::VARCHAR")):
+        for (line,) in self._rows(self._relation.project(f"json_object({members})::VARCHAR")):
             lowered = line.lower()
             yield _STRING_OR_NOT_FINITE.sub(_keep_string, line) if "nan" in lowered or "inf" in lowered else line
+
+    def _rows(self, relation: Any) -> Iterator[tuple[Any, ...]]:
+        """Yield rows while the query runs. DuckDB's `iter_rows` would first collect all of them in memory."""
+        for batch in _batches(self._readers.enter_context(relation.to_arrow_reader(BATCH_ROWS))):
+            yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
 
 
 def _batches(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
@@ -74,10 +84,6 @@ def _batches(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
 
 def _keep_string(found: re.Match[str]) -> str:
     return found[1] or "null"
-
-
-def _rows(relation: Any) -> Iterator[tuple[Any, ...]]:
-    yield from relation.iter_rows(BATCH_ROWS)
 
 
 def _distinct(names: list[str]) -> list[str]:

@@ -42,14 +42,13 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True):
-    """A query on the cluster with these ZooKeeper addresses, as the user of `profile`. `kafka` names its brokers, if known."""
+    """A query on the cluster with these ZooKeeper addresses, as the user of `profile`."""
 
     text: str
     cluster: str
     profile: Profile | None = None
     since: str = ""
     limits: Limits = Limits()
-    kafka: str = ""
 
 
 class TextResult(msgspec.Struct, frozen=True):

@@ -44,7 +44,7 @@ def _limit_process(limits: Limits) -> None:
 
 def _respond(query: Query) -> TextResult | str:
     warnings: list[str] = []
-    sources = Sources(query.cluster, query.profile, (lambda: query.kafka) if query.kafka else None)
+    sources = Sources(query.cluster, query.profile)
     duckdb_bytes = query.limits.memory_bytes // 2  # The rest is for libraries, consumers and the result.
     try:
         with (

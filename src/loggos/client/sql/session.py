@@ -48,6 +48,7 @@ _CONFINEMENT: Final = """
 """
 _CONFINED_THREADS: Final = 2  # The machine may be a node of the cluster.
 _READING: Final = ("SELECT", "EXPLAIN", "MULTI")  # DuckDB's statement types; a PIVOT is the last
+_WITHOUT_RESULT: Final = ("CREATE", "DROP", "ALTER", "SET", "TRANSACTION")  # DuckDB returns only a heading or a count
 _CREATE_VIEW: Final = re.compile(r"create (?:or replace )?(?:temp\w* )?(?:view|macro) (?:if not exists )?(?:\w+ \. )*(\S+)")
 
 
@@ -71,6 +72,7 @@ class SqlSession:
         self._warn = warn
         self._is_confined = confined_to_bytes is not None
         self._schemas: dict[TableName, str] = {}  # of the views, one for each table, because DuckDB's names ignore case
+        self._columns: dict[TableName, list[str]] = {}  # for suggestions
         self._user_views: dict[str, tuple[list[TableName], set[str]]] = {}  # the tables and words of each, by name
         self._topics: list[TopicSource] = []  # of the running statement, like the next two
         self._warnings: dict[str, None] = {}
@@ -139,7 +141,7 @@ class SqlSession:
         if isinstance(self.since, timedelta):
             return int((time.time() - self.since.total_seconds()) * 1000)
         query = "SELECT epoch_ms(TRY_CAST($1 AS TIMESTAMPTZ)), try(epoch_ms($1::INTERVAL))"
-        time_ms, duration_ms = self._database.execute(query, [str(self.since)]).fetchone()
+        time_ms, duration_ms = self._database.execute(query, [str(self.since)]).fetchall()[0]
         if time_ms is not None:
             return int(time_ms)
         if duration_ms is None or duration_ms < 0 or ":" in str(self.since):  # DuckDB takes 12:00 for 12 hours
@@ -150,19 +152,25 @@ class SqlSession:
     def _statement(self, statement: str, parameters: Parameters) -> Iterator[Result | None]:
         self._cancelled = threading.Event()
         rewritten, tables = rewrite(statement, self._view_of)
+        result = None
         try:
             relation = self._start(rewritten, tables, parameters)
-            yield None if relation is None else Result(relation)
+            result = None if relation is None else Result(relation)
+            yield result
         except (duckdb.Error, pa.ArrowException) as error:
             if failure := next((topic.failure for topic in self._topics if topic.failure), None):
                 raise failure from None
-            if self._is_confined and isinstance(error, duckdb.OutOfMemoryException):
+            if self._is_confined and str(error).startswith("Out of Memory Error"):  # Arrow does not keep its class
                 raise MemoryError from None
             if self._is_confined and isinstance(error, duckdb.PermissionException):
                 raise SqlError("this query may read only the cluster: name a file as 'loggos:///PATH'") from None
-            raise SqlError(explain(str(error), statement, tables, self.tables)) from None
+            columns = {table: self._columns.get(table, []) for table in tables}
+            raise SqlError(explain(str(error), statement, columns, self.tables)) from None
         finally:
             self._cancelled.set()
+            if result is not None:
+                result.close()
+            self._database.abort()  # Ctrl-C can leave a call unfinished, which would block the next statement.
             while self._topics:
                 self._topics.pop().close()
             for warning in list(self._warnings):
@@ -193,7 +201,7 @@ class SqlSession:
             self._user_views[created[1]] = (needed, all_words)
         elif words[:1] == ["drop"]:
             self._user_views.pop(words[-1], None)
-        return relation
+        return None if parsed[-1].type.name in _WITHOUT_RESULT else relation
 
     def _show_tables(self) -> Any:
         own = self._database.execute(
@@ -223,6 +231,7 @@ class SqlSession:
         self._database.register(source, rows)
         self._database.execute(f"CREATE SCHEMA IF NOT EXISTS {self._schemas[table]}")
         self._database.execute(f"CREATE OR REPLACE VIEW {self._view_of(table)} AS {view}")
+        self._columns[table] = self._database.sql(f"FROM {self._view_of(table)}").columns
 
     def _system_rows(self, table: TableName, since_ms: int | None) -> Any:
         if table.name.lower() not in SYSTEM_TABLES:

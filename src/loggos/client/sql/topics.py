@@ -14,7 +14,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from loggos.client.sql.json_columns import JsonColumns, parse_objects
+from loggos.client.sql.json_columns import JsonColumns, as_json, parse_objects
 from loggos.client.sql.sources import Sources
 from loggos.client.sql.statements import TableName, quote_name
 from loggos.client.streams.arrow_batches import SCHEMA, SCHEMA_WITH_HEADERS, BatchReader, OffsetRange
@@ -34,8 +34,6 @@ _LATEST: Final = """(
         ) GROUP BY raw_key
     ) WHERE newest.value IS NOT NULL
 )"""
-# DuckDB's JSON functions fail on malformed input, so such a value becomes a JSON string.
-_VALUE_AS_JSON: Final = "coalesce(TRY_CAST(value AS JSON), to_json(value))"
 
 
 class TopicSource:
@@ -71,8 +69,8 @@ class TopicSource:
         objects = parse_objects(self._sample)
         fields = JsonColumns(str(self._table), objects, (*_COLUMNS, *_COLUMNS_ON_REQUEST))
         columns = {name: quote_name(name) for name in _COLUMNS}
-        if objects or not self._sample or "->" in self._words:
-            columns["value"] = _VALUE_AS_JSON
+        if objects or "->" in self._words:
+            columns["value"] = as_json("value")
         columns |= {name: name for name in _COLUMNS_ON_REQUEST if name in self._words}
         columns |= fields.expressions
         selected = ", ".join(f"{expression} AS {quote_name(name)}" for name, expression in columns.items())

@@ -3,15 +3,14 @@
 Only committed records are read. Offsets have gaps where transaction markers, aborted records and compacted records are, so the
 last offset of a range may never arrive. A range therefore also ends at a later record, or at librdkafka's end-of-partition event.
 
-Python code runs once per batch. The loops over records are inside `map`, numpy and Arrow.
+Python code runs once per few hundred records. The loops over records are inside `map`, numpy and Arrow.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Generator, Iterable, Mapping, Sequence
-from itertools import compress
+from collections.abc import Generator, Iterable, Mapping
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -31,7 +30,10 @@ from loggos.client.streams.librdkafka import (
 from loggos.client.streams.records import TopicError
 from loggos.security.kafka_settings import SignInErrors
 
-BATCH_RECORDS_MAX: Final = 8192  # enough to hide the cost of a batch; more would fall out of the CPU's cache
+BATCH_RECORDS: Final = 16_384  # at which a batch is closed; enough to hide the cost of a batch
+BATCH_BYTES: Final = 16 << 20  # likewise, for the values
+# Python collects garbage after 700 new objects. With more messages than that alive, collecting took 30 % of a read's CPU.
+_CONSUME_RECORDS: Final = 256
 STALL_S: Final = 30.0  # without progress; several times as long as a change of partition leader
 _POLL_S: Final = 0.05  # how soon a read notices that it was cancelled
 _ATTEMPT_S: Final = 5.0  # for one request; the next attempt may go to another broker
@@ -39,7 +41,7 @@ _TIME_MS_MAX: Final = 253_402_300_799_999  # the end of the year 9999, which is 
 _TUNING: Final[Mapping[str, Any]] = {
     "group.id": "loggos-batches",  # librdkafka requires one, although this consumer neither joins nor commits
     "log_level": 0,
-    # A batch holds only what librdkafka has queued, so these two bound its bytes. Brokers still return a larger record.
+    # These two bound the memory for prefetched records. Brokers still return a larger record.
     "queued.max.messages.kbytes": 16 << 10,
     "fetch.max.bytes": 8 << 20,
     "fetch.queue.backoff.ms": 5,  # the default pauses for 1 s whenever the queue is full
@@ -167,10 +169,12 @@ class BatchReader:
         assigned = set(unread)
         try:
             while unread:
-                records, events = _split_events(self._next_messages(topic, unread))
-                batch = _take_unread(_to_batch(records, headers), unread)
-                del records  # They keep librdkafka's fetch buffers alive.
-                for event in events:
+                builder = _BatchBuilder(headers)
+                has_more = builder.add([self._next_message(topic, unread)])
+                while has_more and not builder.is_full:
+                    has_more = builder.add(self._consumer.consume(_CONSUME_RECORDS, 0))
+                batch = _take_unread(builder.build(), unread)
+                for event in builder.events:
                     self._handle_event(topic, event, unread)
                 self._unassign(topic, assigned - unread.keys())
                 assigned = set(unread)
@@ -183,15 +187,15 @@ class BatchReader:
         if partitions and not self._is_closed:
             self._consumer.incremental_unassign([TopicPartition(topic, number) for number in partitions])
 
-    def _next_messages(self, topic: str, unread: Mapping[int, OffsetRange]) -> list[Any]:
-        """Wait for one record or event, and return it with those that are queued behind it."""
+    def _next_message(self, topic: str, unread: Mapping[int, OffsetRange]) -> Any:
+        """Wait for one record or event, and return it."""
         deadline = time.monotonic() + self._stall_s
         positions = None
         while True:
             self._check_usable(topic)
-            first = self._consumer.poll(_POLL_S)
-            if first is not None and not _is_about_group(first):
-                return [first, *self._consumer.consume(BATCH_RECORDS_MAX - 1, 0)]
+            message = self._consumer.poll(_POLL_S)
+            if message is not None and not _is_about_group(message):
+                return message
             if time.monotonic() > deadline:
                 waiting = min(unread.values())
                 raise TopicError(
@@ -242,27 +246,37 @@ def _is_about_group(message: Any) -> bool:
     return error is not None and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED
 
 
-def _split_events(messages: list[Any]) -> tuple[list[Any], list[Any]]:
-    """Separate librdkafka's messages into records and events."""
-    errors = list(map(Message.error, messages))
-    if not any(errors):
-        return messages, []
-    return [message for message, error in zip(messages, errors, strict=True) if error is None], list(compress(messages, errors))
+class _BatchBuilder:
+    """Collects the fields of librdkafka's messages, column by column. `events` has the messages that are not records."""
 
+    def __init__(self, headers: bool) -> None:
+        self.events: list[Any] = []
+        self._schema = SCHEMA_WITH_HEADERS if headers else SCHEMA
+        self._columns: dict[str, list[Any]] = {name: [] for name in self._schema.names}
+        self._value_bytes = 0
 
-def _to_batch(records: Sequence[Any], headers: bool) -> pa.RecordBatch:
-    count = len(records)
-    times_ms = np.fromiter(map(itemgetter(1), map(Message.timestamp, records)), np.int64, count)
-    columns = [
-        np.fromiter(map(Message.partition, records), np.int32, count),
-        np.fromiter(map(Message.offset, records), np.int64, count),
-        pa.array(times_ms * 1000, SCHEMA.field("time").type, mask=(times_ms < 0) | (times_ms > _TIME_MS_MAX)),
-        pa.array(list(map(Message.key, records)), pa.binary()),
-        pa.array(list(map(Message.value, records)), pa.binary()),
-    ]
-    if headers:
-        columns.append(pa.array(list(map(Message.headers, records)), _HEADERS))
-    return pa.record_batch(columns, schema=SCHEMA_WITH_HEADERS if headers else SCHEMA)
+    @property
+    def is_full(self) -> bool:
+        """Whether the batch has reached one of its limits."""
+        return len(self._columns["offset"]) >= BATCH_RECORDS or self._value_bytes >= BATCH_BYTES
+
+    def add(self, messages: list[Any]) -> bool:
+        """Add messages, and return whether there were any."""
+        records = messages
+        if any(map(Message.error, messages)):
+            self.events += [message for message in messages if message.error() is not None]
+            records = [message for message in messages if message.error() is None]
+        for name, column in self._columns.items():
+            is_time = name == "time"
+            column += map(itemgetter(1), map(Message.timestamp, records)) if is_time else map(getattr(Message, name), records)
+        self._value_bytes += sum(map(len, records))
+        return bool(messages)
+
+    def build(self) -> pa.RecordBatch:
+        """Return the records as a batch."""
+        times_ms = pa.array(self._columns["time"], pa.int64()).to_numpy()
+        times = pa.array(times_ms * 1000, SCHEMA.field("time").type, mask=(times_ms < 0) | (times_ms > _TIME_MS_MAX))
+        return pa.RecordBatch.from_pydict({**self._columns, "time": times}, self._schema)
 
 
 def _take_unread(batch: pa.RecordBatch, unread: dict[int, OffsetRange]) -> pa.RecordBatch:

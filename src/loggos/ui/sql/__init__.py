@@ -1,1 +1,1 @@
-"""The console's sql pages."""
+"""The SQL page."""

@@ -1,0 +1,1 @@
+"""Tests of SQL: `loggos sql`, `cluster.sql()` and the sandbox."""

@@ -1,0 +1,28 @@
+"""One cluster for all tests of SQL."""
+
+import pytest
+
+from tests.fleet.running import running_fleet
+
+
+@pytest.fixture(scope="package")
+def live():
+    with running_fleet(1) as running:
+        yield running
+
+
+@pytest.fixture(scope="package")
+def servers(live):
+    return live.cluster.kafka
+
+
+@pytest.fixture(scope="package")
+def client(live):
+    with live.cluster.connect() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="package")
+def rows(client):
+    """Runs a query, and returns its rows as tuples."""
+    return lambda *query, **options: [tuple(row.values()) for row in client.sql(*query, **options).to_pylist()]

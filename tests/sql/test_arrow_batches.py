@@ -1,0 +1,41 @@
+"""Reading offset ranges into Arrow."""
+
+import pytest
+
+from loggos.client.streams.arrow_batches import BATCH_BYTES, BatchReader, OffsetRange, OffsetsMissing
+from loggos.client.streams.records import TopicError
+from tests.sql.records import delete_before, plain_read, write, write_history
+
+pytestmark = pytest.mark.process
+
+
+def test_a_range_may_start_and_end_at_records_markers_and_aborts(servers):
+    write_history(servers, "ranges")
+    committed = [offset for partition, offset, *_ in plain_read(servers, "ranges") if partition == 1]
+    with BatchReader(servers, {}) as reader:
+        for start, end in [(0, 10), (0, 31), (29, 45), (30, 62), (40, 70), (90, 100), (90, 124), (7, 7)]:
+            batches = reader.read("ranges", [OffsetRange(1, start, end)])
+            offsets = [offset for batch in batches for offset in batch["offset"].to_pylist()]
+            assert offsets == [offset for offset in committed if start <= offset < end]
+
+
+def test_deleted_offsets_are_an_error(servers):
+    write(servers, "overtaken", range(10))
+    with BatchReader(servers, {}) as reader:
+        ranges = reader.ranges("overtaken")
+        delete_before(servers, "overtaken", 4)
+        with pytest.raises(OffsetsMissing, match="overtaken/0 from offset 0"):
+            list(reader.read("overtaken", ranges))
+
+
+def test_offsets_that_never_arrive_are_an_error(servers):
+    write(servers, "short", [])
+    with BatchReader(servers, {}, stall_s=0.3) as reader, pytest.raises(TopicError, match="offset 0 did not arrive"):
+        list(reader.read("short", [OffsetRange(0, 0, 5)]))
+
+
+def test_large_records_make_short_batches(servers):
+    write(servers, "large", [bytes(900_000)] * 80)
+    with BatchReader(servers, {}) as reader:
+        sizes = [batch.nbytes for batch in reader.read("large", reader.ranges("large"))]
+    assert max(sizes) < 4 * BATCH_BYTES < sum(sizes)
