@@ -1,0 +1,120 @@
+"""Charts of the history that the fleet's agents record. fleet/history/series.py lists the scopes and their metrics.
+
+A page passes `read_charts(request, "topic", [name], [Plot("Traffic", {"bytes_in": "in", "bytes_out": "out"})])` to its template,
+which shows the charts and the selector of their range with `ui.history(charts)`.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.fleet.history.api import CurrentUse, History
+from loggos.fleet.history.series import UNITS, Scope
+from loggos.ui.charts import Chart, Series, Unit
+from loggos.ui.clients import Clients
+from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
+from loggos.ui.request import Request
+
+
+class Range(NamedTuple):
+    """A span up to the present, in steps that give about 100 points. It is read again after `age_s`."""
+
+    span_s: int
+    step_s: int
+    age_s: int
+
+
+RANGES: Final = {
+    "15m": Range(900, 10, 29),
+    "1h": Range(3_600, 30, 120),
+    "6h": Range(6 * 3_600, 300, 300),
+    "1d": Range(86_400, 900, 300),
+    "7d": Range(7 * 86_400, 3_600, 900),
+    "30d": Range(30 * 86_400, 6 * 3_600, 3_600),
+}
+DEFAULT_RANGE: Final = "15m"
+LINES_MAX: Final = 7  # one for each colour
+USE_AGE_S: Final = 9.0  # the agents take a sample every 10 s
+_UNITS: Final[dict[str, Unit]] = {"cores": "cores", "bytes": "bytes", "bytes/s": "bytes/s", "1/s": "/s", "s": "ms"}
+
+
+class Plot(NamedTuple):
+    """A chart of metrics that have one unit. `labels` gives each metric's label, in which "{}" stands for the thing's name.
+
+    Series with the same label are added up, so a label without "{}" gives the total. An optional plot is left out without data.
+    """
+
+    title: str
+    labels: Mapping[str, str]
+    dashed: tuple[str, ...] = ()
+    is_optional: bool = False
+
+
+class Charts(NamedTuple):
+    """Charts, the (label, URL) of each range, the current range, and notes about what the charts lack."""
+
+    charts: list[Chart]
+    ranges: list[tuple[str, str]]
+    range: str
+    notes: list[str]
+
+
+def read_use(clients: Clients) -> CurrentUse:
+    """Return the latest sample of every series that the user may see. Read it with USE_AGE_S."""
+    with clients.fleet() as fleet:
+        return msgspec.convert(fleet.call("history.current"), CurrentUse, str_keys=True)
+
+
+def read_history(clients: Clients, scope: Scope, names: tuple[str, ...], metrics: tuple[str, ...], span: Range) -> History:
+    """Return the history of some metrics."""
+    with clients.fleet() as fleet:
+        found = fleet.call("history.query", scope=scope, names=names, metrics=metrics, since_s=span.span_s, step_s=span.step_s)
+    return msgspec.convert(found, History, str_keys=True)
+
+
+def read_charts(request: Request, scope: Scope, names: Sequence[str], plots: Sequence[Plot]) -> Charts:
+    """Return charts of `names`, or of all if that is empty, for the parameter `range`. A failed read gives only a note."""
+    chosen = request.text("range", DEFAULT_RANGE)
+    if chosen not in RANGES:
+        raise InputError(f"`range` must be one of: {', '.join(RANGES)}")
+    span = RANGES[chosen]
+    metrics = tuple(dict.fromkeys(metric for plot in plots for metric in plot.labels))
+    ranges = [(label, request.link(range=label)) for label in RANGES]
+    try:
+        history = request.read("History", read_history, scope, tuple(names), metrics, span, age_s=span.age_s)
+    except EXPECTED_ERRORS as error:
+        is_retried = classify(error) is Failure.REJECTED  # a shorter range may succeed
+        return Charts([], ranges if is_retried else [], chosen, [f"The fleet's history cannot be shown: {describe(error)}"])
+    charts = [(plot, chart_of(history, scope, plot)) for plot in plots]
+    notes = [f"The charts lack the share of node {node}: {reason}" for node, reason in history.missing.items()]
+    return Charts([chart for plot, chart in charts if chart.has_data or not plot.is_optional], ranges, chosen, notes)
+
+
+def chart_of(history: History, scope: Scope, plot: Plot) -> Chart:
+    """Return one chart. Of more than LINES_MAX lines it has the highest, and says so in its title."""
+    unit = _UNITS.get(UNITS[scope][next(iter(plot.labels))], "")
+    lines: dict[tuple[str, bool], dict[int, float]] = defaultdict(lambda: defaultdict(float))
+    for metric, label in plot.labels.items():
+        for series in (each for each in history.series if each.metric == metric):
+            line = lines[label.replace("{}", series.name), metric in plot.dashed]
+            for point in series.points:
+                line[point.time_s] += point.mean * (1000 if unit == "ms" else 1)
+    highest = sorted(lines, key=lambda key: -sum(lines[key].values()))[:LINES_MAX]
+    shown = [Series(key[0], with_gaps(line, history.step_s), key[1]) for key, line in lines.items() if key in highest]
+    title = plot.title if len(shown) == len(lines) else f"{plot.title}, the highest {len(shown)} of {len(lines):,}"
+    return Chart(title, unit, shown)
+
+
+def with_gaps(values: Mapping[int, float], step_s: int) -> list[tuple[float, float | None]]:
+    """Return the points of a line that is interrupted wherever a step has no value."""
+    points: list[tuple[float, float | None]] = []
+    for time_s in sorted(values):
+        if points and time_s - points[-1][0] > step_s:
+            points.append((points[-1][0] + step_s, None))
+        points.append((time_s, round(values[time_s], 4)))
+    return points
