@@ -2,7 +2,7 @@
 
 import pytest
 
-from loggos.cli.members_client import removal_obstacle, voter_warnings, with_addresses
+from loggos.client.membership import removal_obstacle, voter_warnings, with_addresses
 from loggos.security.profile import Profile
 
 ROLES = {"v": "voter", "l": "learner", "d": "data", "x": "learner"}

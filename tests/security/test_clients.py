@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from loggos import connect, connect_async
 from loggos.base.errors import ConfigError
-from loggos.cli.grants import make_grants
 from loggos.client.errors import ConnectError
+from loggos.client.grants import make_grants
 from loggos.security.certificates import create_authority
 from loggos.security.grants import Operation, ResourceType
 from loggos.security.profile import load_profile

@@ -19,11 +19,12 @@ CALLERS = ("nobody", "user", "monitor", "admin")  # each may do more than the on
 # The first caller that is admitted, stated independently of the server's tables.
 ROUTE_CALLERS = {
     "nobody": "members/authorities members/probe members/join",
-    "user": "security/client-settings security/listeners",
+    "user": """security/client-settings security/listeners security/caller
+        coordination/sessions coordination/session coordination/watch-counts coordination/queues coordination/children""",
     "monitor": "members/list members/progress",
     "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list
         members/drain members/cancel-drain members/remove members/token members/revoke-tokens erase/key erase/find erase/file
-        backup/node backup/begin backup/renew backup/end backup/state backup/data
+        backup/list backup/node backup/begin backup/renew backup/end backup/state backup/data
         security/status security/enforce security/start-rotation security/finish-rotation""",
 }
 PAGE_CALLERS = {

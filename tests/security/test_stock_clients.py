@@ -21,8 +21,8 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.cli.client_config import CLIENTS
-from loggos.cli.grants import make_grants
 from loggos.cli.main import build_app
+from loggos.client.grants import make_grants
 from loggos.security.certificates import create_authority
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment
 from tests.client.files.servers import hadoop_in

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from loggos.cli.grants import make_grants
 from loggos.client import kafka_admin
+from loggos.client.grants import make_grants
 from loggos.client.mirror.cluster import MirrorCluster
 from loggos.protocols.kafka.client import Kafka
 from loggos.testing import start_cluster

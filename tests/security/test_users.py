@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from loggos.app.access import SimulatedSecrets
 from loggos.base.errors import ConfigError
 from loggos.base.steps import run_steps
-from loggos.cli.grants import grants_still_allow, grants_to_revoke, make_grants
+from loggos.client.grants import grants_still_allow, grants_to_revoke, make_grants
 from loggos.security.access import AccessControl, Client, SignInError
 from loggos.security.certificates import create_authority
 from loggos.security.credentials import Credential, ScramVerifier, hash_secret

@@ -27,7 +27,7 @@ from loggos.cli import systemd
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.host_address import detect_host
 from loggos.cli.local_security import ensure_admin_profile
-from loggos.cli.members_client import call_repeatable, join_command
+from loggos.cli.members_client import call_repeatable
 from loggos.cli.node_files import INIT_PENDING, NodeFiles
 from loggos.cli.node_process import make_data_directory, run_node
 from loggos.cli.node_settings import MachineOptions, as_seen_locally, first_settings, validated, with_options
@@ -35,6 +35,7 @@ from loggos.cli.ports import check_ports_free
 from loggos.cli.up import ChildNode
 from loggos.client.admin_api import AdminClient, node_profile
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.membership import join_command
 from loggos.host.child import lock_holders
 from loggos.host.signals import exit_on_stop_signals, stop_signals
 from loggos.node.config import NodeConfig, is_loopback, read

@@ -13,24 +13,23 @@ from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client, node_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
-from loggos.cli.members_client import (
+from loggos.cli.members_client import call_repeatable, find_member, refresh_profile, wait_for_drain
+from loggos.cli.tables import show
+from loggos.client.admin_api import AdminClient, AdminError
+from loggos.client.membership import (
     Member,
     avoiding,
-    call_repeatable,
     describe_held,
     describe_loss,
     describe_remaining,
-    find_member,
+    describe_state,
     is_empty,
     join_command,
+    key_warning,
     member_id,
-    refresh_profile,
     removal_obstacle,
     voter_warnings,
-    wait_for_drain,
 )
-from loggos.cli.tables import show
-from loggos.client.admin_api import AdminClient, AdminError
 
 members_app = command_group(
     "List, add, drain, remove and replace nodes.\n\n"
@@ -79,19 +78,11 @@ def _confirm(description: str, yes: bool) -> None:
         raise CommandError(Situation.REJECTED, "nothing was changed")
 
 
-def _state(member: Member) -> str:
-    if not member["is_connected"]:
-        state = "down"
-    else:
-        state = "catching up" if member["is_caught_up"] is False else "up"
-    return f"{state}, draining" if member["is_draining"] else state
-
-
 def _row(member: Member) -> tuple[str, ...]:
     data = member["data"]
     counts = (str(data["partitions"]), str(data["held_blocks"])) if data else ("", "")
     role = "leader" if member["is_leader"] else member["role"]
-    return (str(member["node"]), member["address"], role, _state(member), member["zone"], *counts)
+    return (str(member["node"]), member["address"], role, describe_state(member), member["zone"], *counts)
 
 
 @members_app.command()
@@ -212,7 +203,8 @@ def remove(
     request = {**member_id(member), "reduce_replication": reduce_replication, "accept_loss": accept_loss}
     call_repeatable(api, "members/drain", **request, dry_run=True)
     progress = call_repeatable(api, "members/progress", **member_id(member))
-    lines = [f"Node {node} at {member['address']} ({member['role']}, {_state(member)}) holds {describe_held(progress)}."]
+    state = describe_state(member)
+    lines = [f"Node {node} at {member['address']} ({member['role']}, {state}) holds {describe_held(progress)}."]
     if accept_loss and (loss := describe_loss(progress)):
         lines.append(f"It has the last copy of {loss}. What it cannot hand over is lost permanently.")
     warnings = voter_warnings([each for each in session.members if each is not member])
@@ -226,7 +218,7 @@ def remove(
     if loss := describe_loss(progress):
         warnings.append(f"the last copy of {loss} is gone; `loggos fs fsck` lists the damaged files")
     if api.profile is not None:
-        warnings.append(_key_warning(node))
+        warnings.append(key_warning(node))
     done = f"Removed node {node}. It stops by itself; if systemd runs it, run `systemctl disable --now loggos` on its machine."
     print(json.dumps({"removed": node, "data": progress, "warnings": warnings}) if as_json else done)
     for warning in warnings:
@@ -239,10 +231,6 @@ def _remove_drained(api: AdminClient, member: Member) -> None:
     except AdminError as error:
         hint = f"The node stays drained; `loggos members drain {member['node']} --cancel` undoes that"
         raise CommandError(Situation.REJECTED, f"{error}. {hint}") from None
-
-
-def _key_warning(node: int) -> str:
-    return f"the machine that was node {node} still knows the CA's key: `loggos secure rotate-ca` replaces it"
 
 
 @members_app.command()
@@ -271,4 +259,4 @@ def replace(
         warn(f"the last copy of {loss} is lost when the machine joins; `loggos fs fsck` then lists the damaged files")
     request = {"lifetime_ms": expires_minutes * 60_000, "replaces": member_id(member), "accept_loss": accept_loss}
     _print_join_command(call_repeatable(api, "members/token", **request), as_json)
-    warn(f"run this on the machine that replaces node {node}; {_key_warning(node)}")
+    warn(f"run this on the machine that replaces node {node}; {key_warning(node)}")

@@ -139,8 +139,8 @@ def update_profile(
     """
     from msgspec.structs import replace
 
-    from loggos.cli.members_client import with_addresses
     from loggos.client.admin_api import AdminClient
+    from loggos.client.membership import with_addresses
 
     if profile is None:
         raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")

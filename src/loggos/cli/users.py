@@ -151,12 +151,12 @@ def _blank_profile(api: AdminClient, name: str, path: Path) -> Profile:
     """
     from msgspec.structs import replace
 
-    from loggos.cli.members_client import with_addresses
+    from loggos.client.membership import blank_profile, with_addresses
     from loggos.security.profile import load_profile
 
     assert api.profile is not None
     settings = api.call("security/client-settings")
-    blank = with_addresses(replace(api.profile, user=name, secret="", ca=settings["ca"]), settings["nodes"], is_forced=True)
+    blank = blank_profile(api.profile, name, settings)
     if not os.path.lexists(path):
         return blank
     former = load_profile(path)

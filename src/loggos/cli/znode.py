@@ -6,7 +6,6 @@ import json
 import logging
 import os
 import posixpath
-import re
 import sys
 import threading
 import warnings
@@ -29,6 +28,7 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, com
 from loggos.cli.json_values import bytes_fields
 from loggos.cli.probe import ZOOKEEPER, parse_target, require_cluster
 from loggos.client.connection.sign_in import read_listeners_znode
+from loggos.client.znodes import VALUE_BYTES_MAX, check_path, check_value, walk
 from loggos.security.kazoo_tls import kazoo_options
 
 znode_app = command_group("Read, write and watch znodes, on Loggos or on Apache ZooKeeper.")
@@ -40,9 +40,7 @@ Auth = Annotated[
 ]
 
 CONNECT_TIMEOUT_S: Final = 10.0  # long enough for an election
-VALUE_BYTES_MAX: Final = 1_000_000  # servers close the connection on a request above 1 MiB
 _ANY_VERSION: Final = -1
-_CONTROL_OR_UNDECODABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _CONNECTION_ERRORS: Final = (exceptions.ConnectionLoss, exceptions.SessionExpiredError, exceptions.OperationTimeoutError)
 _REJECTIONS: Final = {
     exceptions.NodeExistsError: "it already exists. Change its value with `loggos znode set`",
@@ -54,19 +52,13 @@ _REJECTIONS: Final = {
 }
 
 
-def _check_path(path: str) -> None:
-    """Raise ConfigError unless the path is absolute, valid UTF-8, and free of control characters, `.` and `..`."""
-    if not path.startswith("/") or _CONTROL_OR_UNDECODABLE.search(path) or {".", ".."} & set(path.split("/")):
-        raise ConfigError(f"{path!r} is not a znode path: write an absolute path without . and .., such as /app/config")
-
-
 def _connection_string(cluster: str) -> str:
     """Return a value of --cluster in the strict form that kazoo parses. Raises ConfigError if it is invalid."""
     if "://" in cluster:  # kazoo would take the scheme for a host, and the rest for a chroot
         raise ConfigError(f"the address {cluster!r} is not host:port: write for example {DEFAULT_CLUSTER}")
     addresses, slash, chroot = cluster.partition("/")
     if slash:
-        _check_path(slash + chroot)
+        check_path(slash + chroot)
     targets = [parse_target(address.strip(), ZOOKEEPER.default_port) for address in addresses.split(",") if address.strip()]
     return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in targets) + slash + chroot
 
@@ -74,7 +66,7 @@ def _connection_string(cluster: str) -> str:
 @contextmanager
 def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
     """Yield a connected ZooKeeper client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
-    _check_path(path)
+    check_path(path)
     if auth and ":" not in auth:
         raise ConfigError("--auth is not USER:PASSWORD")
     if os.fsencode(auth).decode("utf-8", "replace") != auth:  # kazoo's connection thread would die of it
@@ -118,9 +110,7 @@ def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooC
 
 def _read_value(value: str) -> bytes:
     data = sys.stdin.buffer.read(VALUE_BYTES_MAX + 1) if value == "-" else os.fsencode(value)
-    if len(data) > VALUE_BYTES_MAX:
-        raise ConfigError(f"the value is larger than {VALUE_BYTES_MAX:,} bytes: store large data with `loggos fs put`")
-    return data
+    return check_value(data)
 
 
 def _stat_fields(stat: Any) -> dict[str, int]:
@@ -217,24 +207,6 @@ def create(
     print(json.dumps({"path": created}) if as_json else created)
 
 
-def _walk(client: KazooClient, root: str, depth_max: int | None = None) -> Iterator[tuple[str, int, bool]]:
-    """Yield the path, depth and readability of each znode of a subtree, parents first. Znodes that vanish are skipped."""
-    stack = [(root, 0)]
-    while stack:
-        path, depth = stack.pop()
-        try:
-            children = client.get_children(path)
-        except (exceptions.NoNodeError, exceptions.NoAuthError) as error:
-            if depth == 0:
-                raise
-            if isinstance(error, exceptions.NoAuthError):
-                yield path, depth, False
-            continue
-        yield path, depth, True
-        if depth != depth_max:
-            stack += [(posixpath.join(path, child), depth + 1) for child in sorted(children, reverse=True)]
-
-
 @znode_app.command("rm")
 def remove(
     path: ZnodePath,
@@ -253,7 +225,7 @@ def remove(
     if recursive and version is not None:
         raise ConfigError("--version cannot guard a recursive delete, which is not atomic: give only one of the two")
     with _session(cluster, auth, "delete", path) as client:
-        descendants = [each for each, depth, _ in _walk(client, path) if depth] if recursive else []
+        descendants = [each for each, depth, _ in walk(client, path) if depth] if recursive else []
         deleted = 1
         for descendant in reversed(descendants):
             with suppress(exceptions.NoNodeError):
@@ -277,7 +249,7 @@ def tree(
     Example: loggos znode tree /app --depth 2
     """
     with _session(cluster, auth, "read", path) as client:
-        found = list(_walk(client, path, depth))
+        found = list(walk(client, path, depth))
     if as_json:
         unreadable = [each for each, _, is_readable in found if not is_readable]
         print(json.dumps({"paths": [each for each, _, _ in found], "unreadable": unreadable}))

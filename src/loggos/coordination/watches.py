@@ -101,6 +101,11 @@ class WatchTable(Generic[W]):
         registered = self._by_watcher.get(watcher)
         return sum(map(len, registered)) if registered is not None else 0
 
+    def of(self, watcher: W) -> Iterator[tuple[bytes, int]]:
+        """Yield the path and the mode of each watch that a watcher has."""
+        for mode, paths in enumerate(self._by_watcher.get(watcher, ())):
+            yield from ((path, mode) for path in paths)
+
     def contains(self, watcher: W, path: bytes, modes: tuple[int, ...]) -> bool:
         """Return whether a connection has a watch on `path` of one of `modes` (data, child, persistent, recursive)."""
         registered = self._by_watcher.get(watcher)

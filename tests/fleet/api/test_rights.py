@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from loggos.cli.grants import make_grants
 from loggos.client.admin_api import NOT_READY, AdminClient, AdminError, open_connection, post
 from loggos.client.fleet.api import FleetClient
+from loggos.client.grants import make_grants
 from loggos.fleet.workloads import Kind, QueueSpec, SecretRef
 from loggos.security.basic_auth import format_basic
 from loggos.security.fleet_token import read_token

@@ -56,7 +56,7 @@ LAYOUTS: Final = {
 }
 
 
-def _sequence_number(name: str) -> int | None:
+def lease_number(name: str) -> int | None:
     """Return the sequence number in the name of a semaphore's lease znode, or None if it has none.
 
     kazoo's lease znodes have none. It creates one only when a slot is free, so such a znode always counts as a holder.
@@ -78,7 +78,7 @@ class _LeaseQueue(LockQueue):
         return _LeaseWaiter(self._driver, node, self._max_leases)
 
     def _in_order(self, names: list[str]) -> list[str]:
-        return sorted(names, key=lambda name: _sequence_number(name) or 0)
+        return sorted(names, key=lambda name: lease_number(name) or 0)
 
 
 class _LeaseWaiter(QueueWaiter):
@@ -96,10 +96,10 @@ class _LeaseWaiter(QueueWaiter):
             return None
         if self.node.name not in names:
             return None
-        mine = _sequence_number(self.node.name)
+        mine = lease_number(self.node.name)
         self._seen = frozenset(names)
         assert mine is not None, self.node.name
-        others = [number for name in names if (number := _sequence_number(name)) != mine]
+        others = [number for name in names if (number := lease_number(name)) != mine]
         return sum(number is None or is_ahead(number, mine) for number in others) < self._max_leases
 
     async def wait(self, deadline_s: float | None) -> None:

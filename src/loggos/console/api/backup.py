@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import msgspec
 
 from loggos.app.backup.messages import AnyDataRequest, Begun
-from loggos.app.backup.state_machine import EndBackup, RenewBackup
+from loggos.app.backup.state_machine import BackupRow, EndBackup, RenewBackup
 from loggos.console.api.calls import Arguments, Call, Right, Route
 
 
@@ -84,7 +84,13 @@ async def read_data(call: Call, arguments: Data) -> bytes:
     return await call.node.backups.read_data(arguments.request)
 
 
+async def list_backups(call: Call, arguments: Arguments) -> list[BackupRow]:
+    """Return the backups that the cluster has a record of, the newest first."""
+    return sorted(call.node.backups.machine.backups, key=lambda row: row.began_wall_ms, reverse=True)
+
+
 ROUTES: Final = {
+    "backup/list": Route(Right.ADMIN, Arguments, list_backups),
     "backup/node": Route(Right.ADMIN, Arguments, identify),
     "backup/begin": Route(Right.ADMIN, Location, begin),
     "backup/renew": Route(Right.ADMIN, Name, renew),

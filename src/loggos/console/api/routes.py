@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.console.api import backup, erasure, joining, members, security, users
+from loggos.console.api import backup, coordination, erasure, joining, members, security, users
 from loggos.console.api.calls import Route
 
 ROUTES: Final[dict[str, Route]] = {
@@ -12,6 +12,7 @@ ROUTES: Final[dict[str, Route]] = {
     **members.ROUTES,
     **security.ROUTES,
     **backup.ROUTES,
+    **coordination.ROUTES,
     **erasure.ROUTES,
     **users.ROUTES,
 }

@@ -99,6 +99,17 @@ async def listeners(call: Call, arguments: Arguments) -> dict[str, int]:
     return client_ports(call.node.config.services)
 
 
+async def describe_caller(call: Call, arguments: Arguments) -> dict[str, Any]:
+    """Return the caller's roles and grants, and whether this node is in mixed mode or trusts several CAs."""
+    access = call.node.access
+    tls = call.node.security.tls
+    return {
+        "principal": call.principal,
+        "is_mixed": access.is_enabled and not access.is_enforced,
+        "is_rotating": tls is not None and len(tls.contexts.trusted()) > 1,
+    }
+
+
 async def start_rotation(call: Call, arguments: Arguments) -> dict[str, str]:
     """Make all nodes trust a further CA, which does not sign yet. Return the certificates that clients must trust."""
     from loggos.security.certificates import create_authority
@@ -161,6 +172,7 @@ ROUTES: Final = {
     "security/status": Route(Right.ADMIN, Arguments, show_status),
     "security/enforce": Route(Right.ADMIN, Step, enforce),
     "security/client-settings": Route(Right.USER, Arguments, client_settings),
+    "security/caller": Route(Right.USER, Arguments, describe_caller),
     "security/listeners": Route(Right.USER, Arguments, listeners),
     "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
     "security/finish-rotation": Route(Right.ADMIN, Step, finish_rotation),

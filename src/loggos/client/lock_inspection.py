@@ -1,0 +1,164 @@
+"""Finds the locks, semaphores and elections that are in use, and tells their holders from their waiters.
+
+A node lists the parents of its sessions' ephemeral znodes (console/api/coordination.py), and the names of those znodes show the
+recipe (locking/node_names.py). Two things cannot be seen in znodes:
+
+- An election of this client or of kazoo is an ordinary lock, whose holder is the leader.
+- A client writes nothing when its turn comes. So the time at which it asked for the lock is known, but not when it got it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from itertools import takewhile
+from typing import Final
+
+import msgspec
+
+from loggos.client.admin_api import AdminClient
+from loggos.client.locking.node_names import CURATOR_LATCH, CURATOR_WRITE, NodeNaming, in_order, parse_node_name
+from loggos.client.recipes.semaphore import LAYOUTS, lease_number
+
+_KAZOO: Final = LAYOUTS["kazoo"]
+_CURATOR: Final = LAYOUTS["curator"]
+_KAZOO_LEASE: Final = re.compile(r"[0-9a-f]{32}")
+
+
+class QueueEntry(msgspec.Struct, frozen=True):
+    """The znode of a holder or a waiter. Fields that the user may not see have their defaults. `token` is the fencing token."""
+
+    path: str
+    identifier: str = ""
+    token: int | None = None
+    created_ms: int | None = None
+    session: int = 0
+    client: str = ""
+    user: str = ""
+
+    @property
+    def name(self) -> str:
+        """The last component of the znode's path."""
+        return self.path.rpartition("/")[2]
+
+    @property
+    def naming(self) -> NodeNaming | None:
+        """The scheme by which the znode is named, or None if it is not the znode of a lock."""
+        found = parse_node_name(self.name)
+        return found[0] if found else None
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether this is the znode of a read lock."""
+        return self.naming is not None and self.naming.shared
+
+
+class Listing(msgspec.Struct, frozen=True):
+    """The start of a znode's data, its oldest children, and the number of its other children."""
+
+    data: str = ""
+    children: tuple[QueueEntry, ...] = ()
+    unlisted: int = 0
+
+
+class LockState(msgspec.Struct, frozen=True):
+    """A "lock", "read/write lock", "semaphore" or "election", with its clients in the order of their turns.
+
+    Of a very long queue only the start is listed, and `unlisted` counts the rest. `leases` is a semaphore's size, if it is stored.
+    """
+
+    path: str
+    kind: str
+    holders: Sequence[QueueEntry]
+    waiters: Sequence[QueueEntry]
+    unlisted: int = 0
+    leases: int | None = None
+
+
+class FoundLocks(msgspec.Struct, frozen=True):
+    """The paths of the locks in use, the longest queue first.
+
+    Without `is_complete`, there are more than one response holds. With `is_costly`, the search should not be repeated often.
+    """
+
+    paths: list[str]
+    is_complete: bool
+    is_costly: bool
+
+
+class DescribedLocks(msgspec.Struct, frozen=True):
+    """The states of some locks. Without `is_current`, they come from a node that has no leader."""
+
+    locks: list[LockState]
+    is_current: bool
+
+
+def find_locks(api: AdminClient, search: str = "") -> FoundLocks:
+    """Return the locks in use that the user may read, and whose paths contain `search`."""
+    found = api.call("coordination/queues", search=search)
+    lengths = Counter[str]()
+    for parent, (name, count) in found["queues"].items():
+        if not (_KAZOO_LEASE.fullmatch(name) or lock_path(f"{parent}/{name}")):
+            continue
+        above = parent.removesuffix(_CURATOR.gate)
+        is_curator_gate = above != parent and above + _CURATOR.leases in found["queues"]
+        lengths[above if is_curator_gate else lock_path(f"{parent}/{name}") or parent] += count
+    return FoundLocks(sorted(lengths, key=lambda path: (-lengths[path], path)), found["is_complete"], found["is_costly"])
+
+
+def lock_path(znode: str) -> str:
+    """Return the path of the lock or semaphore in whose queue a znode is, or "" if its name does not show one."""
+    parent, _, name = znode.rpartition("/")
+    if parse_node_name(name) is not None:
+        return parent.removesuffix(_KAZOO.gate) or "/"
+    if lease_number(name) is None:
+        return ""
+    return parent if _KAZOO.lease_naming.marker in name else parent.removesuffix(_CURATOR.leases)
+
+
+def describe_locks(api: AdminClient, paths: Sequence[str]) -> DescribedLocks:
+    """Return the states of up to 50 locks. A lock that is free, or that the user may not read, has no holders and no waiters."""
+    suffixes = [suffix for layout in LAYOUTS.values() for suffix in (layout.gate, layout.leases)]
+    result = api.call("coordination/children", paths=[path + suffix for path in paths for suffix in suffixes])
+    listings = msgspec.convert(result["listings"], dict[str, Listing])
+    return DescribedLocks([lock_state(path, listings) for path in paths], result["is_current"])
+
+
+def lock_state(path: str, listings: Mapping[str, Listing]) -> LockState:
+    """Return the state of the lock at `path`, from the listings of its znodes by their paths."""
+    own = listings.get(path, Listing())
+    queue = _queue(own)
+    if not queue:
+        return _semaphore_state(path, listings) or LockState(path, "lock", (), ())
+    holders = list(takewhile(lambda entry: entry.is_shared, queue)) or queue[:1]
+    if any(entry.is_shared or entry.naming is CURATOR_WRITE for entry in queue):
+        kind = "read/write lock"
+    else:
+        kind = "election" if queue[0].naming is CURATOR_LATCH else "lock"
+    return LockState(path, kind, holders, queue[len(holders) :], own.unlisted)
+
+
+def _queue(listing: Listing) -> list[QueueEntry]:
+    by_name = {entry.name: entry for entry in listing.children}
+    return [by_name[name] for name in in_order(by_name)]
+
+
+def _semaphore_state(path: str, listings: Mapping[str, Listing]) -> LockState | None:
+    for layout in LAYOUTS.values():
+        gate = listings.get(path + layout.gate, Listing())
+        leases = listings.get(path + layout.leases, Listing())
+        waiters = _queue(gate)
+        holders = [each for each in leases.children if lease_number(each.name) is not None or _KAZOO_LEASE.fullmatch(each.name)]
+        if waiters and not leases.unlisted and holders and _is_pending(holders[-1], waiters[0]):
+            holders.pop()
+        if holders or (waiters and path + layout.leases in listings):
+            size = int(leases.data) if leases.data.isdecimal() else None
+            return LockState(path, "semaphore", holders, waiters, gate.unlisted + leases.unlisted, size)
+    return None
+
+
+def _is_pending(lease: QueueEntry, first_waiter: QueueEntry) -> bool:
+    """Return whether the newest lease is the first waiter's, which creates it early and keeps the gate until it is valid."""
+    is_younger = (lease.token or 0) > (first_waiter.token or 0)
+    return lease_number(lease.name) is not None and lease.session == first_waiter.session and is_younger

@@ -1,0 +1,129 @@
+"""The advice, safety checks and addresses that the command line and the console derive from the list of a cluster's nodes.
+
+A member is the JSON form of `MemberView` (console/api/members.py), and a progress is that of the node's `DrainProgress`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from loggos.client.admin_api import AdminClient
+from loggos.security.profile import Profile
+
+Member = dict[str, Any]
+Progress = dict[str, Any]
+
+
+def join_command(issued: Mapping[str, Any]) -> str:
+    """Return the command line that joins a machine, from the result of the call `members/token`."""
+    return f"loggos join {issued['address']} {issued['token']}"
+
+
+def member_id(member: Member) -> dict[str, int]:
+    """Return the arguments that identify a cluster member in an admin API call: its id, and the log slot in which it joined."""
+    return {"node": member["node"], "joined": member["joined"]}
+
+
+def avoiding(api: AdminClient, members: Sequence[Member], leaving: Member) -> AdminClient:
+    """Return an admin API client that tries all connected `members`, with the node `leaving` last, as it is about to stop."""
+    consoles = dict.fromkeys([*api.consoles, *(each["console"] for each in members if each["console"] and each["is_connected"])])
+    return AdminClient(sorted(consoles, key=lambda console: console == leaving["console"]), api.profile)
+
+
+def removal_obstacle(members: Sequence[Member], leaving: Member) -> str:
+    """Return why no majority of voters would be running after the member `leaving` is removed, or "" if one would.
+
+    The leader checks this too, but only after all data has been moved off that member.
+    """
+    if leaving["role"] != "voter":
+        return ""
+    remaining = [each for each in members if each["role"] == "voter" and each["node"] != leaving["node"]]
+    down = [str(each["node"]) for each in remaining if not each["is_connected"]]
+    if not remaining:
+        return f"node {leaving['node']} is the only voter: join two more machines first, which then become voters"
+    if 2 * len(down) >= len(remaining):
+        hint = f"start or remove the voters that are down first ({', '.join(down)})"
+        return f"without node {leaving['node']}, no majority of the voters would be running: {hint}"
+    return ""
+
+
+def voter_warnings(members: Sequence[Member]) -> list[str]:
+    """Return warnings for the operator if one more failure would stop the cluster, or a node is waiting to become a voter."""
+    voters = [each for each in members if each["role"] == "voter"]
+    learners = [each for each in members if each["role"] == "learner" and not each["is_draining"]]
+    running = sum(each["is_connected"] for each in voters)
+    warnings = []
+    if len(voters) == 2 and not any(each["is_connected"] for each in learners):
+        warnings.append("two voters tolerate no failure, and stop if either fails: join a third machine, or remove one more")
+    elif running < len(voters) and running == len(voters) // 2 + 1:
+        warnings.append(f"only {running} of {len(voters)} voters are running: one more failure stops the cluster")
+    if len(learners) == 1 and len(voters) in (1, 3, 5):
+        warnings.append(f"node {learners[0]['node']} becomes a voter once another machine joins: voters are added in pairs")
+    return warnings
+
+
+def describe_held(progress: Progress) -> str:
+    """Return the number of partitions and blocks that a node stores, in words."""
+    return describe_remaining({**progress, "blocks": progress["held_blocks"], "block_bytes": progress["held_bytes"]})
+
+
+def describe_remaining(progress: Progress) -> str:
+    """Return the number of partitions, blocks and tasks that a node still has to hand over, in words."""
+    tasks = f"{progress['tasks']} tasks, " if progress.get("tasks") else ""
+    return f"{tasks}{progress['partitions']} partitions and {progress['blocks']} blocks ({progress['block_bytes'] / 1e6:.0f} MB)"
+
+
+def is_empty(progress: Progress) -> bool:
+    """Return whether a node has nothing left to hand over."""
+    return not (progress["partitions"] or progress["blocks"] or progress.get("tasks"))
+
+
+def describe_loss(progress: Progress) -> str:
+    """Return the data of which a node has the last copy in words, or "" if there is none."""
+    count, names = progress["lost_partition_count"], progress["lost_partitions"]
+    if not count and not progress["lost_blocks"]:
+        return ""
+    listed = f" ({', '.join(names)}{', …' if count > len(names) else ''})" if names else ""
+    return f"{count} partitions{listed} and {progress['lost_blocks']} blocks"
+
+
+def with_addresses(profile: Profile, nodes: Sequence[Mapping[str, str]], *, is_forced: bool = False) -> Profile:
+    """Return a copy of a client's profile (its connection settings) with the current addresses of `nodes`.
+
+    A profile that names none of the nodes, for example only a load balancer, stays as it is unless `is_forced`. For a node whose
+    addresses are unknown because it is down, the profile keeps those that it has for the node's host.
+    """
+
+    def kept(key: str, former: Sequence[str]) -> list[str]:
+        unknown = {node["host"] for node in nodes if not node[key]}
+        known = {node[key] for node in nodes}
+        return [address for address in former if address in known or address.rpartition(":")[0].strip("[]") in unknown]
+
+    def merged(key: str, former: Sequence[str]) -> tuple[str, ...]:
+        return tuple(dict.fromkeys([*kept(key, former), *(node[key] for node in nodes if node[key])]))
+
+    if not is_forced and not kept("console", profile.consoles):
+        return profile
+    return replace(profile, cluster=merged("zookeeper", profile.cluster), consoles=merged("console", profile.consoles))
+
+
+def describe_state(member: Member) -> str:
+    """Return whether a member is up, down or catching up, and whether it is draining."""
+    if not member["is_connected"]:
+        state = "down"
+    else:
+        state = "catching up" if member["is_caught_up"] is False else "up"
+    return f"{state}, draining" if member["is_draining"] else state
+
+
+def key_warning(node: int) -> str:
+    """Return the warning for the operator of a secured cluster from which a node was removed."""
+    return f"the machine that was node {node} still knows the CA's key: `loggos secure rotate-ca` replaces it"
+
+
+def blank_profile(own: Profile, user: str, settings: Mapping[str, Any]) -> Profile:
+    """Return a profile for `user` without its secret, from the result of the call `security/client-settings`."""
+    return with_addresses(replace(own, user=user, secret="", ca=settings["ca"]), settings["nodes"], is_forced=True)
