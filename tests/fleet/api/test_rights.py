@@ -21,7 +21,7 @@ pytestmark = pytest.mark.process
 # The right that each route needs, stated independently of the server's tables.
 ROUTE_RIGHTS = {
     "user": "hello service.watch",
-    "view": "fleet.list fleet.show secret.list history.current history.query plan.inputs",
+    "view": "fleet.list fleet.show fleet.revisions fleet.node secret.list history.current history.query plan.inputs",
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"
     " plan.keep",

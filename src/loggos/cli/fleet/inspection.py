@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from typer import Argument, Option
 
+from loggos.app.fleet.logs import last_lines, read_logs
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.connect import NameArgument, fleet_client
-from loggos.cli.fleet.output import Printer, follow, last_lines, read_logs
+from loggos.cli.fleet.output import Printer, follow
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import Details, Listing, Logs, Output, Status, TaskView
-from loggos.fleet.fleet_file.values import SHELL
-from loggos.fleet.workloads import Signal, WorkloadSpec
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 ROWS_SHOWN: Final = 5  # of ended tasks, of runs and of history, without --all
 LINE_BYTES: Final = 1024  # read for each line that is asked for; longer lines give fewer
-_UNITS: Final = {Signal.CPU: "cores", Signal.REQUESTS: "requests in flight", Signal.LAG: "records of lag"}
 _ENDED: Final = ("succeeded", "failed", "stopped")
 
 
@@ -161,38 +159,8 @@ def _task_row(task: TaskView, wall_ms: int) -> tuple[str, ...]:
 
 
 def _settings(details: Details) -> Iterator[tuple[str, str]]:
-    """Yield the labels and values of a workload's settings. Variables' values are left out, since they may be confidential."""
-    spec = details.spec
-    yield "command", spec.command[-1] if spec.command[:-1] == SHELL else shlex.join(spec.command)
-    yield "code", spec.code.archive[:12] if spec.code else ""
-    yield "image", spec.image.sha256[:12] if spec.image else ""
-    resources = spec.resources
-    quota = f" (at most {resources.cpu_limit_milli / 1000:g})" if resources.cpu_limit_milli else ""
-    gpus = f", {text.counted(resources.gpus, 'GPU')}" if resources.gpus else ""
-    yield "resources", f"{resources.cpu_milli / 1000:g} cores{quota}, {resources.memory_mib:,} MiB{gpus}"
-    yield "placement", ", ".join(filter(None, _placement(spec)))
-    if (scaling := spec.autoscale) is not None:
-        target = f"{scaling.target / (1000 if scaling.signal is Signal.CPU else 1):g} {_UNITS[scaling.signal]}"
-        yield "autoscale", f"{scaling.replicas_min} to {scaling.replicas_max} replicas, aiming at {target} for each"
-    yield "port", str(spec.port or "")
-    yield "ready", spec.ready
-    yield "routes", ", ".join(spec.routes) + (f" ({spec.policy})" if spec.routes and spec.policy else "")
-    yield "schedule", f"{spec.cron} ({spec.zone or 'UTC'})" if spec.cron else ""
-    yield "next run", _next_run(details) if details.next_due_wall_ms else ""
-    yield "variables", ", ".join(name for name, _ in spec.environment)
-    yield "secrets", ", ".join(f"{secret.name} (version {secret.version})" for secret in spec.secrets)
-    yield "roles", ", ".join(spec.roles)
+    yield from settings_of(details.spec, _next_run(details) if details.next_due_wall_ms else "")
     yield "revisions", ", ".join(str(each.number) for each in details.revisions) if len(details.revisions) > 1 else ""
-
-
-def _placement(spec: WorkloadSpec) -> Iterator[str]:
-    yield "never twice at once" if spec.is_exclusive else "on every node" if spec.is_on_every_node else ""
-    yield "as a gang" if spec.is_gang else ""
-    yield f"queue {spec.queue}" if spec.queue else ""
-    yield f"priority {spec.priority}" if spec.priority else ""
-    yield from (f"{each.label} {each.test} {' '.join(each.values)}".strip() for each in spec.constraints)
-    yield from (f"tolerates {taint}" for taint in spec.tolerates)
-    yield f"spread over {spec.spread}" if spec.spread else ""
 
 
 def logs(

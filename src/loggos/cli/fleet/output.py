@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 import msgspec
 
+from loggos.app.fleet.logs import read_logs
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.text import print_json
-from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import LogCursor, Logs, Output
 
 if TYPE_CHECKING:
@@ -21,14 +21,6 @@ if TYPE_CHECKING:
 WAIT_MS: Final = 10_000  # of one long poll
 OUTAGE_S: Final = 30.0  # how long a command that waits outlasts the loss of all agents: longer than a node's restart
 LINE_BYTES_MAX: Final = 64 << 10  # a longer line is broken, if lines of several tasks are mixed
-_EXCERPT_BYTES: Final = 4096
-_EXCERPT_LINES: Final = 8
-
-
-def read_logs(api: FleetClient, name: str, cursor: LogCursor | None = None, *, retry_s: float = 0, **arguments: int) -> Logs:
-    """Return the next output of a workload. `arguments` are those of the route `fleet.logs`."""
-    result = api.call("fleet.logs", retry_s=retry_s, name=name, cursor=cursor, **arguments)
-    return msgspec.convert(result, Logs, str_keys=True)
 
 
 def follow(api: FleetClient, name: str, cursor: LogCursor | None = None, **arguments: int) -> Iterator[Logs]:
@@ -42,28 +34,6 @@ def follow(api: FleetClient, name: str, cursor: LogCursor | None = None, **argum
         if logs.is_finished:
             return
         cursor = logs.cursor
-
-
-def last_lines(api: FleetClient, name: str, task: int) -> list[str]:
-    """Return the end of a task's standard error, or else of its output. It is empty if the user may not read that."""
-    try:
-        logs = read_logs(api, name, task=task, tail_bytes=_EXCERPT_BYTES)
-    except AdminError:
-        return []
-    if not logs.output:
-        return []
-    output = min(logs.output, key=lambda each: each.stream != "stderr")
-    lines = [line for line in output.data.decode(errors="replace").splitlines() if line.strip()]
-    lines = lines[1:] if output.skipped and len(lines) > 1 else lines
-    return _without_repetition(lines)[-_EXCERPT_LINES:]
-
-
-def _without_repetition(lines: list[str]) -> list[str]:
-    """Return only the last round of lines that end by repeating themselves, as those of a command that is restarted do."""
-    for size in range(1, len(lines) // 2 + 1):
-        if lines[-size:] == lines[-2 * size : -size]:
-            return lines[-size:]
-    return lines
 
 
 class Printer:

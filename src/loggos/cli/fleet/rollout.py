@@ -11,9 +11,10 @@ from typing import Final
 
 import msgspec
 
+from loggos.app.fleet.logs import last_lines
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
-from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS, last_lines
+from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.fleet.api.views import Finding, Listing, Status
 from loggos.fleet.workloads import PROXY

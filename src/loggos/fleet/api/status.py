@@ -107,7 +107,8 @@ def _run_view(rows: WorkloadRows, run: Run) -> RunView:
     return RunView(run.id, run.revision, state, codes.get(run.state), run.due_wall_ms, run.began_wall_ms, run.ended_wall_ms)
 
 
-def _task_view(rows: WorkloadRows, task: Task) -> TaskView:
+def task_view(rows: WorkloadRows, task: Task) -> TaskView:
+    """Return what the API tells about one of a workload's tasks."""
     node = rows.node(task.node)
     state = "starting" if task.state is TaskState.PLACED else task.state.name.lower()
     if rows.is_cut_off(task):
@@ -137,7 +138,7 @@ def details_of(rows: WorkloadRows, wall_ms: int, *, next_due_wall_ms: int = 0, i
     return Details(
         status=status_of(rows, wall_ms),
         spec=rows.spec,
-        tasks=tuple(_task_view(rows, task) for task in rows.tasks),
+        tasks=tuple(task_view(rows, task) for task in rows.tasks),
         runs=tuple(_run_view(rows, run) for run in rows.runs),
         revisions=tuple(RevisionView(each.number, each.user, each.wall_ms) for each in rows.revisions.values()),
         changes=tuple(ChangeView(each.wall_ms, each.what, each.user, dict(each.inputs)) for each in rows.changes),

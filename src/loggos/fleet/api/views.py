@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from loggos.fleet.table_rows import NodeOffer
 from loggos.fleet.workloads import WorkloadSpec
 
 
@@ -89,6 +90,39 @@ class RevisionView(View, frozen=True):
     number: int
     user: str
     wall_ms: int
+
+
+class Difference(View, frozen=True):
+    """A setting in two revisions, in words. An empty value means that it is not set, or not revealed."""
+
+    setting: str
+    before: str
+    after: str
+
+
+class RevisionDetails(RevisionView, frozen=True):
+    """A revision, and how it differs from `compared_with`, which is the latest earlier one that is kept, or else 0."""
+
+    has_failed: bool
+    compared_with: int
+    differences: tuple[Difference, ...]
+
+
+class PlacedTask(View, frozen=True):
+    """A task on a node, and what it reserves there."""
+
+    workload: str
+    task: TaskView
+    cpu_milli: int
+    memory_mib: int
+
+
+class NodeDetails(View, frozen=True):
+    """What a node offers to the fleet, and those of its tasks that the user may view."""
+
+    offer: NodeOffer
+    tasks: tuple[PlacedTask, ...]
+    is_current: bool
 
 
 class ChangeView(View, frozen=True):

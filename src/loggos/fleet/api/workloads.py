@@ -14,8 +14,9 @@ from loggos.fleet.api.admission import impossible_resources, require_rights, req
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route, Routes, WaitMs
 from loggos.fleet.api.proposals import commit
 from loggos.fleet.api.rights import allows, require
-from loggos.fleet.api.status import details_of, status_of, with_hold
-from loggos.fleet.api.views import Applied, Details, Listing, Refusal, Submission
+from loggos.fleet.api.settings import differences
+from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
+from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
 from loggos.fleet.api.workload_rows import find_rows, rows_of
 from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
@@ -34,6 +35,12 @@ class Named(Arguments, frozen=True):
     """Names one workload."""
 
     name: str
+
+
+class OfNode(Arguments, frozen=True):
+    """Names one node."""
+
+    node: int
 
 
 class Submit(Arguments, frozen=True):
@@ -78,6 +85,8 @@ class WorkloadApi:
         self.routes: Routes = {
             "fleet.list": Route(FleetRight.VIEW, ListWorkloads, self._list),
             "fleet.show": Route(FleetRight.VIEW, Named, self._show),
+            "fleet.revisions": Route(FleetRight.VIEW, Named, self._revisions),
+            "fleet.node": Route(FleetRight.VIEW, OfNode, self._node),
             "fleet.apply": Route(FleetRight.SUBMIT, Submit, self._apply),
             "fleet.scale": Route(FleetRight.SUBMIT, SetReplicas, self._scale),
             "fleet.revert": Route(FleetRight.SUBMIT, RevertTo, self._revert),
@@ -116,6 +125,30 @@ class WorkloadApi:
         details = details_of(rows, wall_ms, next_due_wall_ms=due_ms or 0, is_current=call.is_current)
         holds = await holds_of(self._context, [rows.name])
         return msgspec.structs.replace(details, status=with_hold(details.status, holds.get(rows.name)))
+
+    async def _revisions(self, call: Call, arguments: Named) -> list[RevisionDetails]:
+        revisions = list(find_rows(self._context.machine, call, arguments.name).revisions.values())
+        found = []
+        for before, each in zip([None, *revisions], revisions, strict=False):
+            compared_with = before.number if before else 0
+            changed = tuple(differences(before.spec, each.spec)) if before else ()
+            found.append(RevisionDetails(each.number, each.user, each.wall_ms, each.has_failed, compared_with, changed))
+        return found
+
+    async def _node(self, call: Call, arguments: OfNode) -> NodeDetails:
+        machine = self._context.machine
+        node = machine.nodes.get(arguments.node)
+        if node is None:
+            raise FleetApiError(f"node {arguments.node} runs no tasks: that needs a [fleet] section in its configuration", 404)
+        held = [task for task in machine.tasks if task.node == node.node and task.holds_room]
+        visible = [task for task in held if allows(call.principal, FleetRight.VIEW, task.workload)]
+        rows = {name: rows_of(machine, machine.workloads[name]) for name in dict.fromkeys(task.workload for task in visible)}
+        placed = []
+        for task in visible:
+            own = rows[task.workload]
+            resources = own.spec_of(task).resources
+            placed.append(PlacedTask(own.name, task_view(own, task), resources.cpu_milli, resources.memory_mib))
+        return NodeDetails(node.offer, tuple(placed), call.is_current)
 
     # --- submitting ----------------------------------------------------------------------------------------------------------
 

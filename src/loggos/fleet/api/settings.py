@@ -1,0 +1,89 @@
+"""Puts a workload's settings into words, and says how those of two revisions differ."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import asdict
+
+from loggos.fleet.api.views import Difference
+from loggos.fleet.fleet_file.values import SHELL
+from loggos.fleet.workloads import Kind, Signal, WorkloadSpec
+
+_UNITS: Final = {Signal.CPU: "cores", Signal.REQUESTS: "requests in flight", Signal.LAG: "records of lag"}
+_TIMES: Final = {
+    "start_ms": "start timeout",
+    "drain_ms": "drain timeout",
+    "stop_ms": "stop timeout",
+    "replace_ms": "replaced after",
+    "lease_ms": "lease",
+    "run_ms": "time limit",
+}
+
+
+def settings_of(spec: WorkloadSpec, next_run: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the labels and values of a workload's settings. Variables' values are left out, since they may be confidential."""
+    yield "command", spec.command[-1] if spec.command[:-1] == SHELL else shlex.join(spec.command)
+    yield "code", spec.code.archive[:12] if spec.code else ""
+    yield "image", spec.image.sha256[:12] if spec.image else ""
+    resources = spec.resources
+    quota = f" (at most {resources.cpu_limit_milli / 1000:g})" if resources.cpu_limit_milli else ""
+    gpus = f", {resources.gpus} GPU{'s' * (resources.gpus > 1)}" if resources.gpus else ""
+    yield "resources", f"{resources.cpu_milli / 1000:g} cores{quota}, {resources.memory_mib:,} MiB{gpus}"
+    yield "placement", ", ".join(filter(None, _placement(spec)))
+    if (scaling := spec.autoscale) is not None:
+        target = f"{scaling.target / (1000 if scaling.signal is Signal.CPU else 1):g} {_UNITS[scaling.signal]}"
+        yield "autoscale", f"{scaling.replicas_min} to {scaling.replicas_max} replicas, aiming at {target} for each"
+    yield "port", str(spec.port or "")
+    yield "ready", spec.ready
+    yield "routes", ", ".join(spec.routes) + (f" ({spec.policy})" if spec.routes and spec.policy else "")
+    yield "schedule", f"{spec.cron} ({spec.zone or 'UTC'})" if spec.cron else ""
+    yield "next run", next_run
+    yield "variables", ", ".join(name for name, _ in spec.environment)
+    yield "secrets", ", ".join(f"{secret.name} (version {secret.version})" for secret in spec.secrets)
+    yield "roles", ", ".join(spec.roles)
+
+
+def _placement(spec: WorkloadSpec) -> Iterator[str]:
+    yield "never twice at once" if spec.is_exclusive else "on every node" if spec.is_on_every_node else ""
+    yield "as a gang" if spec.is_gang else ""
+    yield f"queue {spec.queue}" if spec.queue else ""
+    yield f"priority {spec.priority}" if spec.priority else ""
+    yield from (f"{each.label} {each.test} {' '.join(each.values)}".strip() for each in spec.constraints)
+    yield from (f"tolerates {taint}" for taint in spec.tolerates)
+    yield f"spread over {spec.spread}" if spec.spread else ""
+
+
+def minor_settings_of(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield the labels and values of the settings that `settings_of` leaves out."""
+    is_counted = not spec.is_on_every_node and spec.autoscale is None
+    yield "replicas" if spec.kind is Kind.SERVICE else "tasks per run", str(spec.count) if is_counted else ""
+    yield "retries", str(spec.retries or "")
+    yield "process limit", str(spec.resources.processes_max)
+    yield "requirements", spec.code.lock[:12] if spec.code else ""
+    yield "may submit", "yes" if spec.may_submit else ""
+    yield "runs as its submitter", "yes" if spec.is_run_as_submitter else ""
+    yield "gets a port", "yes" if spec.needs_port else ""
+    yield "parent", spec.parent
+    if (scaling := spec.autoscale) is not None:
+        yield "consumer group", scaling.group
+        yield "scales down after", _seconds(scaling.down_after_ms)
+    yield from ((_TIMES[field], _seconds(ms)) for field, ms in asdict(spec.timing).items())
+
+
+def _seconds(ms: int) -> str:
+    return f"{ms / 1000:g} s" if ms else ""
+
+
+def differences(before: WorkloadSpec, after: WorkloadSpec) -> Iterator[Difference]:
+    """Yield the settings that differ. Of a variable, this reveals only that its value has changed."""
+    old, new = (dict([*settings_of(spec), *minor_settings_of(spec)]) for spec in (before, after))
+    for label in new | old:
+        if old.get(label, "") != new.get(label, ""):
+            yield Difference(label, old.get(label, ""), new.get(label, ""))
+    variables = dict(before.environment)
+    for name, value in after.environment:
+        if variables.get(name, value) != value:
+            yield Difference(f"variable {name}", "", "another value")
