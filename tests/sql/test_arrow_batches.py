@@ -1,10 +1,13 @@
 """Reading offset ranges into Arrow."""
 
+from contextlib import closing
+
 import pytest
+from kafka import KafkaProducer
 
 from loggos.client.streams.arrow_batches import BATCH_BYTES, BatchReader, OffsetRange, OffsetsMissing
 from loggos.client.streams.records import TopicError
-from tests.sql.records import delete_before, plain_read, write, write_history
+from tests.sql.records import TIMEOUT_S, delete_before, plain_read, write, write_history
 
 pytestmark = pytest.mark.process
 
@@ -32,6 +35,20 @@ def test_offsets_that_never_arrive_are_an_error(servers):
     write(servers, "short", [])
     with BatchReader(servers, {}, stall_s=0.3) as reader, pytest.raises(TopicError, match="offset 0 did not arrive"):
         list(reader.read("short", [OffsetRange(0, 0, 5)]))
+
+
+def test_a_header_name_that_is_not_utf8_does_not_end_the_read(servers):
+    class Latin1(str):
+        def encode(self, *_):
+            return super().encode("latin-1")
+
+    write(servers, "latin", [])
+    with closing(KafkaProducer(bootstrap_servers=servers)) as producer:
+        producer.send("latin", b"kept", headers=[(Latin1("é"), b"1")]).get(TIMEOUT_S)
+    with BatchReader(servers, {}) as reader:
+        (batch,) = reader.read("latin", reader.ranges("latin"), headers=True)
+    assert batch["value"].to_pylist() == [b"kept"]
+    assert "not UTF-8" in batch["headers"][0].as_py()[0]["key"]
 
 
 def test_large_records_make_short_batches(servers):

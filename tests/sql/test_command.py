@@ -9,12 +9,14 @@ import signal
 import subprocess
 import sys
 
+import psutil
 import pyarrow.parquet as pq
 import pytest
 from typer.testing import CliRunner
 
 from loggos.base.errors import LoggosError
 from loggos.cli.main import build_app
+from tests.fleet.running import wait_for
 from tests.sql.records import TIMEOUT_S, write
 
 pytestmark = pytest.mark.process
@@ -99,6 +101,9 @@ def test_the_prompt(live, servers, tmp_path):
         assert "did you mean SELECT" in enter("SELCT 1;\n")
         assert "the first 1,000 rows" in enter("FROM range(5000);\n")
         enter("SELECT 1; SELECT sum(hash(range)) FROM range(1e15::BIGINT);\n", until=b"(1 row)\r\n")
+        cpu_s = lambda: psutil.Process(process.pid).cpu_times().user
+        before_s = cpu_s()
+        wait_for(lambda: cpu_s() > before_s + 0.2, "DuckDB at work")
         process.send_signal(signal.SIGINT)
         assert "cancelled" in enter("")
         for name, escaped in (("csv", "[2J\\x9b"), ("json", "[2J\\u009b")):

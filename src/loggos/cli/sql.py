@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import re
 import signal
+import socket
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -101,14 +103,19 @@ def _parse_parameter(given: str) -> tuple[str, Any]:
 
 @contextmanager
 def _interruptible(session: SqlSession) -> Iterator[None]:
-    """Make Ctrl-C also stop DuckDB's other threads, which may be waiting for a broker."""
+    """Make Ctrl-C stop the query. Python runs no signal handler while Arrow waits for a batch, so a thread watches for it."""
+    receiver, sender = socket.socketpair()
 
-    def interrupt(*_: object) -> None:
-        session.interrupt()
-        raise KeyboardInterrupt
+    def watch() -> None:
+        while number := receiver.recv(1):
+            if number[0] == signal.SIGINT:
+                session.interrupt(KeyboardInterrupt)
 
-    previous = signal.signal(signal.SIGINT, interrupt)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, previous)
+    with receiver, ThreadPoolExecutor(1) as thread, sender:
+        sender.setblocking(False)
+        thread.submit(watch)
+        previous = signal.set_wakeup_fd(sender.fileno())
+        try:
+            yield
+        finally:
+            signal.set_wakeup_fd(previous)

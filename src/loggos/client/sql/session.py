@@ -77,6 +77,7 @@ class SqlSession:
         self._topics: list[TopicSource] = []  # of the running statement, like the next two
         self._warnings: dict[str, None] = {}
         self._cancelled = threading.Event()
+        self._interruption: type[BaseException] = InterruptedError
         self._resources = ExitStack()
         self._resources.callback(sources.close)
         self._database = self._open_database(confined_to_bytes)
@@ -101,8 +102,9 @@ class SqlSession:
     def __exit__(self, *_: object) -> None:
         self._resources.close()
 
-    def interrupt(self) -> None:
-        """End the running statement with an error. Any thread or signal handler may call this."""
+    def interrupt(self, exception: type[BaseException] = InterruptedError) -> None:
+        """End the running statement with `exception`. Any thread or signal handler may call this."""
+        self._interruption = exception
         self._cancelled.set()
         with suppress(duckdb.ConnectionException):  # already closed
             self._database.interrupt()
@@ -158,14 +160,11 @@ class SqlSession:
             result = None if relation is None else Result(relation)
             yield result
         except (duckdb.Error, pa.ArrowException) as error:
-            if failure := next((topic.failure for topic in self._topics if topic.failure), None):
-                raise failure from None
-            if self._is_confined and str(error).startswith("Out of Memory Error"):  # Arrow does not keep its class
-                raise MemoryError from None
-            if self._is_confined and isinstance(error, duckdb.PermissionException):
-                raise SqlError("this query may read only the cluster: name a file as 'loggos:///PATH'") from None
-            columns = {table: self._columns.get(table, []) for table in tables}
-            raise SqlError(explain(str(error), statement, columns, self.tables)) from None
+            raise self._cause(error, statement, tables) from None
+        except RuntimeError as error:
+            if str(error) == "Query interrupted":  # what DuckDB makes of Ctrl-C
+                raise KeyboardInterrupt from None
+            raise
         finally:
             self._cancelled.set()
             if result is not None:
@@ -176,6 +175,19 @@ class SqlSession:
             for warning in list(self._warnings):
                 self._warn(warning)
             self._warnings.clear()
+
+    def _cause(self, error: Exception, statement: str, tables: list[TableName]) -> BaseException:
+        """Return the exception to raise for an error of DuckDB, which keeps only the text of an exception from our code."""
+        if self._cancelled.is_set():
+            return self._interruption()
+        if failure := next((topic.failure for topic in self._topics if topic.failure), None):
+            return failure
+        if self._is_confined and str(error).startswith("Out of Memory Error"):
+            return MemoryError()
+        if self._is_confined and isinstance(error, duckdb.PermissionException):
+            return SqlError("this query may read only the cluster: name a file as 'loggos:///PATH'")
+        columns = {table: self._columns.get(table, []) for table in tables}
+        return SqlError(explain(str(error), statement, columns, self.tables))
 
     def _start(self, statement: str, tables: list[TableName], parameters: Parameters) -> Any:
         """Define the views that a rewritten statement needs, and return its DuckDB relation, or None if it has no result."""

@@ -266,9 +266,11 @@ class _BatchBuilder:
         if any(map(Message.error, messages)):
             self.events += [message for message in messages if message.error() is not None]
             records = [message for message in messages if message.error() is None]
-        for name, column in self._columns.items():
-            is_time = name == "time"
-            column += map(itemgetter(1), map(Message.timestamp, records)) if is_time else map(getattr(Message, name), records)
+        for name in ("partition", "offset", "key", "value"):
+            self._columns[name] += map(getattr(Message, name), records)
+        self._columns["time"] += map(itemgetter(1), map(Message.timestamp, records))
+        if "headers" in self._columns:
+            self._columns["headers"] += map(_headers_of, records)
         self._value_bytes += sum(map(len, records))
         return bool(messages)
 
@@ -277,6 +279,13 @@ class _BatchBuilder:
         times_ms = pa.array(self._columns["time"], pa.int64()).to_numpy()
         times = pa.array(times_ms * 1000, SCHEMA.field("time").type, mask=(times_ms < 0) | (times_ms > _TIME_MS_MAX))
         return pa.RecordBatch.from_pydict({**self._columns, "time": times}, self._schema)
+
+
+def _headers_of(record: Any) -> Any:
+    try:
+        return record.headers()
+    except (SystemError, UnicodeDecodeError):  # confluent-kafka gives no access to any header of such a record
+        return [("(a header's name is not UTF-8)", None)]
 
 
 def _take_unread(batch: pa.RecordBatch, unread: dict[int, OffsetRange]) -> pa.RecordBatch:

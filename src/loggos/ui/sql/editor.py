@@ -64,7 +64,7 @@ def _matching(request: Request, tables: list[TableName]) -> Paged[TableName]:
 def _all_tables(request: Request) -> list[TableName]:
     request.prefetch(_read_iceberg_tables)
     topics = request.read_optional("Topics", _read_topics) or []
-    iceberg_tables = request.read_optional("Tables", _read_iceberg_tables) or []
+    iceberg_tables = request.read_optional("Iceberg tables", _read_iceberg_tables) or []
     return [*topics, *iceberg_tables, *(TableName("system", name) for name in SYSTEM_TABLES)]
 
 
