@@ -13,11 +13,12 @@ Unit = Literal["", "bytes", "bytes/s", "cores", "/s", "ms", "%"]
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """Values by Unix time in seconds. A value of None interrupts the line."""
+    """Values by Unix time in seconds. A value of None interrupts the line. `interval` has times, lows and highs."""
 
     name: str
     points: Sequence[tuple[float, float | None]]
     is_dashed: bool = False
+    interval: Sequence[tuple[float, float, float]] = ()
 
 
 @dataclass(frozen=True, slots=True)

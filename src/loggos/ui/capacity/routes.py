@@ -1,5 +1,7 @@
-"""Lists the pages and actions of this area."""
+"""Lists the page of this area."""
 
 from loggos.ui.area import Area
+from loggos.ui.capacity.node_loss import problems
+from loggos.ui.capacity.page import capacity
 
-AREA = Area()
+AREA = Area(pages={"/capacity": capacity}, problems=problems)

@@ -1,5 +1,6 @@
-"""Lists the pages and actions of this area."""
+"""Lists the page of this area."""
 
 from loggos.ui.area import Area
+from loggos.ui.overview.page import overview
 
-AREA = Area()
+AREA = Area(pages={"/": overview})

@@ -3,6 +3,7 @@
 const HEIGHT = 170;
 const COLOURS = 7;
 const POWERS_OF_TWO = Array.from({ length: 56 }, (_, exponent) => 2 ** exponent);
+const WHOLE_STEPS = Array.from({ length: 48 }, (_, index) => [1, 2, 5][index % 3] * 10 ** Math.floor(index / 3));
 // For each step between ticks, in seconds: the label, and what is added where the year, the month or the day changes.
 const TIME_LABELS = [
   [86_400 * 28, "{MMM} {YYYY}", null, null, null, null, null, null, 1],
@@ -11,12 +12,14 @@ const TIME_LABELS = [
   [0.001, "{HH}:{mm}:{ss}", null, null, null, null, null, null, 1],
 ];
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const columnsOf = (rows, count) => Array.from({ length: count }, (_, column) => rows.map((row) => row[column]));
+const translucent = (rgb, alpha) => rgb.replace(")", `, ${alpha})`);
 
 function format(value, unit, isTick) {
   if (value == null) return "–";
   if (!unit.startsWith("bytes")) return `${compact.format(value)} ${isTick && unit === "cores" ? "" : unit}`.replace(" /", "/").trim();
   const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), 5);
-  return `${Number((value / 1024 ** power).toPrecision(3))} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}${isTick ? "" : unit.slice(5)}`;
+  return `${Number((value / 1024 ** power).toPrecision(isTick ? 4 : 3))} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}${isTick ? "" : unit.slice(5)}`;
 }
 
 class TimeChart extends HTMLElement {
@@ -41,21 +44,32 @@ class TimeChart extends HTMLElement {
   draw() {
     if (!this.isConnected) return;
     const { unit, series } = JSON.parse(this.dataset.chart);
-    const data = uPlot.join(series.map(({ points }) => [points.map(([time]) => time), points.map(([, value]) => value)]));
+    const lines = series.map((each, index) => this.#line(each, index, unit, series.length));
+    const tables = series.map(({ points }) => columnsOf(points, 2));
+    const bands = [];
+    for (const [index, { interval }] of series.entries()) {
+      if (!interval.length) continue;
+      const edge = { ...lines[index], width: 0, fill: undefined, class: "edge", value: (_, value) => format(value, unit) };
+      tables.push(columnsOf(interval, 3));
+      lines.push({ ...edge, label: "low" }, { ...edge, label: "high" });
+      bands.push({ series: [lines.length, lines.length - 1], fill: translucent(edge.stroke, 0.2) });
+    }
+    const data = uPlot.join(tables);
     const axis = { stroke: this.#colour("--soft"), font: "11px system-ui", ticks: { show: false } };
     const values = (_, ticks) => ticks.map((tick) => format(tick, unit, true));
-    const steps = unit.startsWith("bytes") ? { incrs: POWERS_OF_TWO } : {};
+    const steps = unit.startsWith("bytes") ? { incrs: POWERS_OF_TWO } : unit ? {} : { incrs: WHOLE_STEPS };
     const options = {
       width: this.clientWidth,
       height: HEIGHT,
       cursor: { y: false, drag: { x: false } },
       legend: { markers: { width: 1, fill: (plot, index) => plot.series[index].stroke() } },
-      scales: { y: { range: (_, low, high) => [0, high > 0 ? high * 1.1 : 1] } },
+      scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.1, steps.incrs ? 1 : 0) || 1] } },
       axes: [
         { ...axis, size: 26, space: 70, grid: { show: false }, values: TIME_LABELS },
-        { ...axis, ...steps, size: 58, grid: { stroke: this.#colour("--rule"), width: 1 }, values },
+        { ...axis, ...steps, size: 64, space: 24, grid: { stroke: this.#colour("--rule"), width: 1 }, values },
       ],
-      series: [{ value: "{D} {MMM} {HH}:{mm}:{ss}" }, ...series.map((each, index) => this.#line(each, index, unit, series.length))],
+      series: [{ value: "{D} {MMM} {HH}:{mm}:{ss}" }, ...lines],
+      bands,
     };
     this.#plot?.destroy();
     this.#plot = new uPlot(options, data, this);
@@ -66,9 +80,10 @@ class TimeChart extends HTMLElement {
     return {
       label: name,
       stroke,
-      fill: count === 1 ? stroke.replace(")", ", 0.1)") : undefined,
+      fill: count === 1 ? translucent(stroke, 0.1) : undefined,
       width: 1.6,
       dash: is_dashed ? [5, 4] : undefined,
+      show: this.#plot?.series.find(({ label }) => label === name)?.show ?? true, // a click in the legend outlasts a refresh
       points: { show: false },
       value: (_, value, __, cursor) => format(cursor == null ? points.at(-1)?.[1] : value, unit),
     };

@@ -1,0 +1,67 @@
+"""Turns a capacity plan into what its page shows. This needs the extra `plan`, so it is imported late."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from loggos.app.fleet.capacity.growth import DAYS_MIN
+from loggos.app.fleet.capacity.plan import ClusterPlan, Deadline, ResourcePlan, make_plan
+from loggos.app.fleet.capacity.report import report
+from loggos.app.fleet.capacity.usage import Usage
+from loggos.fleet.history.forecasts import DAY_S, Resource
+from loggos.planner.report.blocks import Section
+from loggos.ui.charts import Chart, Series, Unit
+from loggos.ui.history import with_gaps
+
+HORIZON_DAYS: Final = 183  # or less, since a plan looks ahead for at most twice its history
+LOAD_FACTOR: Final = 2.0
+_SHOWN: Final[dict[Resource, tuple[str, Unit, int]]] = {  # the title, the unit, and the factor that gives it
+    "cpu": ("CPU", "cores", 1),
+    "memory": ("Memory", "bytes", 1),
+    "disk": ("Fullest disk", "%", 100),
+}
+
+
+class Outlook(NamedTuple):
+    """A plan with its conclusion. Each of `deadlines` has a tile's label, value, note and tone."""
+
+    plan: ClusterPlan
+    answer: str
+    deadlines: list[tuple[str, str, str, str]]
+    charts: list[Chart]
+    sections: list[Section]
+    days_min: int = DAYS_MIN
+
+
+def outlook_of(usage: Usage) -> Outlook:
+    """Make the plan that `loggos plan make --cluster` would print."""
+    plan = make_plan(usage, HORIZON_DAYS, LOAD_FACTOR)
+    written = report(plan)
+    _, *sections = written.sections  # The page has a more recent table about the loss of a node.
+    dates = {"Another node needed": plan.shortage if plan.fits else None}
+    dates |= {f"{_SHOWN[each.resource][0]} runs out": each.exhausted for each in plan.resources}
+    deadlines = [(label, *_describe(plan, deadline)) for label, deadline in dates.items() if deadline]
+    return Outlook(plan, written.answer, deadlines, [_chart(plan, each) for each in plan.resources if each.forecast], sections)
+
+
+def _describe(plan: ClusterPlan, deadline: Deadline) -> tuple[str, str, str]:
+    if deadline.earliest_s is None:
+        return "No", f"not within {plan.horizon_days} days", ""
+    earliest = f"{_date(deadline.earliest_s)} at the earliest"
+    return ("Possibly", earliest, "") if deadline.expected_s is None else (_date(deadline.expected_s), earliest, "warn")
+
+
+def _date(time_s: int) -> str:
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d}"
+
+
+def _chart(plan: ClusterPlan, resource: ResourcePlan) -> Chart:
+    title, unit, factor = _SHOWN[resource.resource]
+    peaks = {(plan.made_s // DAY_S + peak.days - 1) * DAY_S: peak for peak in resource.forecast}
+    measured = with_gaps({time_s: value * factor for time_s, value in resource.history}, DAY_S)
+    expected = [(time_s, peak.value * factor) for time_s, peak in peaks.items()]
+    interval = [(time_s, peak.low * factor, peak.high * factor) for time_s, peak in peaks.items()]
+    capacity = [(time_s, resource.capacity * factor) for time_s, _ in (*measured, *expected)]
+    lines = [Series("measured", measured), Series("forecast", expected, True, interval), Series("capacity", capacity, True)]
+    return Chart(title, unit, lines)

@@ -1,0 +1,83 @@
+"""The changes that a user can make to a workload. The fleet allows no name that a command could take for an option."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+
+from loggos.ui.actions import Action, Done, Input
+from loggos.ui.formatting import counted
+from loggos.ui.request import Request
+
+
+class _OnWorkload(Action, frozen=True):
+    name: str
+
+    def _call(self, request: Request, route: str, **arguments: object) -> Any:
+        with request.clients.fleet() as fleet:
+            return fleet.call_through_election(route, is_repeatable=False, name=self.name, **arguments)
+
+
+class Scale(_OnWorkload, frozen=True):
+    """Sets a service's number of replicas."""
+
+    TITLE = "Scale {name}"
+    BUTTON = "Scale"
+    replicas: Annotated[
+        int, msgspec.Meta(ge=0), Input("Replicas", "This holds until the fleet file is applied, or the autoscaler changes it")
+    ]
+
+    def command(self) -> list[str]:
+        return ["fleet", "scale", self.name, str(self.replicas)]
+
+    def run(self, request: Request) -> Done:
+        result = self._call(request, "fleet.scale", replicas=self.replicas)
+        caveat = " It scales by itself, so this may not last." if result["autoscales"] else ""
+        return Done(f"Scaled {self.name} from {result['before']} to {counted(self.replicas, 'replica')}.{caveat}")
+
+
+class Revert(_OnWorkload, frozen=True):
+    """Returns a workload to one of its revisions."""
+
+    TITLE = "Revert {name} to revision {revision}"
+    BUTTON = "Revert"
+    WARNING = "The code and settings of revision {revision} replace the current ones. A service's replicas are rolled over"
+    revision: int
+
+    def command(self) -> list[str]:
+        return ["fleet", "revert", self.name, str(self.revision)]
+
+    def run(self, request: Request) -> Done:
+        result = self._call(request, "fleet.revert", revision=self.revision)
+        return Done(f"Reverted {self.name} to revision {result['revision']}.")
+
+
+class Stop(_OnWorkload, frozen=True):
+    """Stops a workload, and may remove it."""
+
+    TITLE = "Stop {name}"
+    BUTTON = "Stop"
+    WARNING = "All tasks of {name} end, and no more are started until you run `loggos fleet apply`"
+    remove: Annotated[bool, Input("Also remove it", "Its revisions, events and logs are lost")] = False
+    list_page: Literal["/services", "/tasks"] = "/services"
+
+    def command(self) -> list[str]:
+        return ["fleet", "stop", self.name, *(["--remove"] if self.remove else [])]
+
+    def run(self, request: Request) -> Done:
+        self._call(request, "fleet.stop", is_removed=self.remove)
+        return Done(f"Removing {self.name}.", self.list_page) if self.remove else Done(f"Stopping {self.name}.")
+
+
+class StartRun(_OnWorkload, frozen=True):
+    """Runs a task again, or ahead of its schedule."""
+
+    TITLE = "Run {name} now"
+    BUTTON = "Run"
+
+    def command(self) -> list[str]:
+        return ["fleet", "start", self.name]
+
+    def run(self, request: Request) -> Done:
+        return Done(f"Started run {self._call(request, 'fleet.start')['run']} of {self.name}.")

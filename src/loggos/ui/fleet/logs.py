@@ -1,0 +1,89 @@
+"""The page that follows a workload's output. The offsets are in the feed's URL, so it continues after any restart."""
+
+from __future__ import annotations
+
+import base64
+import re
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.app.fleet.logs import read_logs
+from loggos.base.errors import InputError
+from loggos.fleet.api.views import LogCursor, Logs
+from loggos.ui.area import View
+from loggos.ui.fleet.reads import NO_QUORUM, details_of
+from loggos.ui.formatting import size
+from loggos.ui.request import DEADLINE_S, Request
+
+TAIL_BYTES: Final = 16 << 10  # of each stream when the page is opened: a few screens
+BEHIND_BYTES_MAX: Final = 512 << 10  # several polls; beyond this the page skips ahead, so that it shows the present
+LINES_MAX: Final = 1_500  # of one response; the browser keeps only a few more
+_COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
+
+
+class Line(NamedTuple):
+    """A line of a task's "stdout" or "stderr", or a "note" about output that is missing."""
+
+    task: int
+    stream: str
+    text: str
+
+
+def logs(request: Request) -> View:
+    """Show the end of a workload's output, or with the parameter `cursor` only what has been written since."""
+    name = request.text("name")
+    before = _decode(request.text("cursor", ""))
+    details = None if before else details_of(request)
+    selection = {"task": request.number("task", 0), "run": request.number("run", 0)}
+    with request.clients.fleet() as fleet:  # No two polls are alike, so they would only crowd other reads out of the cache.
+        found = read_logs(fleet, name, before, tail_bytes=TAIL_BYTES, timeout_s=int(DEADLINE_S), **selection)
+    if not found.is_current:
+        request.mark_stale("State", NO_QUORUM)
+    lines, cursor = split_lines(found, before)
+    feed = request.link(cursor=base64.urlsafe_b64encode(msgspec.msgpack.encode(cursor)).decode())
+    variables = {"details": details, "lines": _filtered(request, lines), "feed": feed, "is_finished": found.is_finished}
+    return View("fleet/logs.html", f"Logs of {name}", variables, refresh_s=0)
+
+
+def _decode(cursor: str) -> LogCursor | None:
+    try:
+        return msgspec.msgpack.decode(base64.urlsafe_b64decode(cursor), type=LogCursor) if cursor else None
+    except (ValueError, msgspec.DecodeError):
+        raise InputError("`cursor` is not a position in a log: open the logs from the page of the service or task") from None
+
+
+def split_lines(found: Logs, before: LogCursor | None) -> tuple[list[Line], LogCursor]:
+    """Return the lines of a response, and where to continue. An unfinished line waits for one poll if others precede it."""
+    lines = [Line(0, "note", note) for note in found.cursor.notes if before is None or note not in before.notes]
+    offsets = dict(found.cursor.offsets)
+    for output in found.output:
+        *whole, rest = output.data.split(b"\n")
+        shift = -len(rest) if whole and output.task in offsets else 0
+        if rest and not shift:
+            whole.append(rest)
+        if output.skipped:
+            whole = whole[1:] or whole  # the first line has lost its beginning
+            lines.append(Line(output.task, "note", f"{size(output.skipped)} of earlier {output.stream} are not shown"))
+        lines += [Line(output.task, output.stream, _text(line)) for line in whole]
+        if output.remaining > BEHIND_BYTES_MAX:
+            shift = output.remaining - TAIL_BYTES
+            lines.append(Line(output.task, "note", f"{size(shift)} of {output.stream} are skipped to keep up"))
+        if shift:
+            stdout, stderr = offsets[output.task]
+            offsets[output.task] = (stdout + shift, stderr) if output.stream == "stdout" else (stdout, stderr + shift)
+    return lines, replace(found.cursor, offsets=offsets)
+
+
+def _text(line: bytes) -> str:
+    return _COLOUR_CODE.sub("", line.decode(errors="backslashreplace").removesuffix("\r"))
+
+
+def _filtered(request: Request, lines: list[Line]) -> list[Line]:
+    search = request.text("search", "").lower()
+    stream = request.text("stream", "both")
+    kept = [each for each in lines if each.stream == "note" or (stream in ("both", each.stream) and search in each.text.lower())]
+    if len(kept) > LINES_MAX:
+        return [Line(0, "note", f"{len(kept) - LINES_MAX:,} lines are not shown"), *kept[-LINES_MAX:]]
+    return kept

@@ -1,0 +1,84 @@
+"""The pages of the nodes. Without the fleet they have no use, tasks or charts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from loggos.fleet.api.views import NodeDetails
+from loggos.ui.area import View
+from loggos.ui.clients import Clients
+from loggos.ui.failures import Failure, NotFoundError
+from loggos.ui.fleet.node_health import USE, Node, nodes_of
+from loggos.ui.fleet.node_problems import node_problems
+from loggos.ui.fleet.reads import NO_QUORUM
+from loggos.ui.formatting import counted
+from loggos.ui.history import Plot, read_charts
+from loggos.ui.request import Request
+
+PLOTS: Final = (Plot("CPU", {"cpu": "node {}"}), Plot("Memory", {"memory": "node {}"}), Plot("Disk", {"disk": "node {}"}))
+_OWN_PLOTS: Final = (
+    Plot("CPU", {"cpu": "machine", "task_cpu": "tasks", "reserved_cpu": "reserved"}, ("reserved_cpu",)),
+    Plot("Memory", {"memory": "machine", "task_memory": "tasks", "reserved_memory": "reserved"}, ("reserved_memory",)),
+    Plot("Disk", {"disk": "used", "disk_total": "size"}, ("disk_total",)),
+)
+
+
+def has_fleet(request: Request) -> bool:
+    """Return, after `nodes_of`, whether the cluster may run a fleet that the user may view."""
+    return USE not in request.gaps or request.gaps[USE].failure not in (Failure.DENIED, Failure.NOT_SERVED)
+
+
+def nodes(request: Request) -> View:
+    """List the nodes with their health, use and reservations."""
+    found = nodes_of(request)
+    search = request.text("search", "").lower()
+    matching = [each for each in found if search in f"{each.name} {each.address} {each.state} {each.role} {each.zone}".lower()]
+    charts = read_charts(request, "node", (), PLOTS) if has_fleet(request) else None
+    variables = {"nodes": request.paged(matching), "problems": node_problems(found), "charts": charts}
+    return View("fleet/nodes.html", "Nodes", variables)
+
+
+def _read_node(clients: Clients, number: int) -> NodeDetails:
+    with clients.fleet() as fleet:
+        return msgspec.convert(fleet.call("fleet.node", node=number), NodeDetails)
+
+
+def node(request: Request) -> View:
+    """Show one node with its tasks."""
+    number = request.number("id")
+    found = nodes_of(request)
+    own = next((each for each in found if each.id == number), None)
+    if own is None:
+        raise NotFoundError(f"the cluster has no node {number}: it has {', '.join(str(each.id) for each in found)}")
+    details = request.read_optional("Tasks", _read_node, number) if has_fleet(request) else None
+    if details and not details.is_current:
+        request.mark_stale("Tasks", NO_QUORUM)
+    search = request.text("search", "").lower()
+    variables = {
+        "node": own,
+        "problems": [each for each in node_problems(found) if each.link in (own.url, "/nodes")],
+        "facts": list(_facts(own, details)),
+        "tasks": details and request.paged([each for each in details.tasks if search in each.workload.lower()]),
+        "charts": details and read_charts(request, "node", [str(number)], _OWN_PLOTS),
+    }
+    return View("fleet/node.html", own.name, variables)
+
+
+def _facts(node: Node, details: NodeDetails | None) -> Iterator[tuple[str, str]]:
+    yield "Role", node.role or "not known"
+    yield "Version", node.status.get("version", "")
+    yield "Zone", node.zone
+    yield "Peer address", node.status.get("peer", "")
+    yield "Not connected to", ", ".join(f"node {each}" for each in node.status.get("away", ()))
+    for kind, process in node.status.get("processes", {}).items():
+        state = "does not serve" if kind in node.idle_processes else "serves"
+        yield f"{kind.capitalize()} process", f"{state}, {counted(process['starts'], 'start')}"
+    yield "The fleet waits for", node.status.get("fleet", {}).get("waits_for", "")
+    if details:
+        yield "Limits enforced by", details.offer.limits
+        yield "GPUs", str(details.offer.gpus or "")
+        yield "Labels", ", ".join(f"{name}={value}" for name, value in details.offer.labels)
+        yield "Taints", ", ".join(details.offer.taints)

@@ -1,0 +1,119 @@
+"""The fleet's pages and actions, the overview and the capacity page, in Chromium."""
+
+import pytest
+from playwright.sync_api import expect
+
+from loggos.fleet.workloads import Autoscale, Kind, LabelConstraint, Signal
+from loggos.ui.fleet.actions import Revert, Scale, StartRun, Stop
+from tests.fleet.running import service, wait_for
+from tests.ui.browser import MARKUP
+
+pytestmark = pytest.mark.process
+
+
+def script(name, text, *arguments, **fields):
+    return service(name, "sh", "-c", text, MARKUP, *arguments, **fields)
+
+
+def status(live, name):
+    return live.call("fleet.show", name=name)["status"]
+
+
+def deploy_twice(live, name):
+    for seconds in ("900", "901"):
+        live.apply(script(name, f"exec sleep {seconds}", environment=(("KEY", f"confidential{seconds}"),)))
+        wait_for(lambda: status(live, name)["state"] == "ready")
+
+
+def test_an_empty_fleet_says_how_to_begin(tab):
+    expect(tab.visit("/services")).to_contain_text("loggos fleet apply")
+    expect(tab.visit("/tasks")).to_contain_text("loggos run")
+    expect(tab.visit("/capacity")).to_contain_text("and a forecast needs 14")
+    expect(tab.visit("/nodes/show", id=9)).to_contain_text("has no node 9")
+    expect(tab.visit("/services/logs", name="web", cursor=MARKUP)).to_contain_text("not a position")
+
+
+def test_a_service_is_reverted_scaled_and_stopped(live, tab):
+    deploy_twice(live, "web")
+    page = tab.visit("/services/revisions", name="web")
+    expect(page.locator("del")).to_contain_text("sleep 900")
+    expect(page).to_contain_text("variable KEY")
+    assert "confidential" not in page.inner_html()
+    assert tab.act("revert", command="loggos fleet revert web 1") == "done"
+    assert status(live, "web")["revision"] == 1
+    assert tab.act("scale", replicas=2, command="loggos fleet scale web 2") == "done"
+    assert status(live, "web")["wanted"] == 2
+    expect(tab.visit("/services/show", name="web")).to_contain_text("2 of 2")
+    expect(tab.visit("/nodes/show", id=1).locator("table").first).to_contain_text("web")
+    expect(tab.visit("/nodes")).to_contain_text("healthy")
+    expect(tab.visit("/services/events", name="web")).to_contain_text("Scaled from 1 to 2")
+    assert tab.act("stop", command="loggos fleet stop web") == "done"
+    wait_for(lambda: status(live, "web")["state"] == "stopped")
+
+
+def test_logs_are_followed_and_each_line_appears_once(live, tab, tmp_path):
+    source = tmp_path / "lines"
+    source.write_text("first\n")
+    live.apply(service("talker", "tail", "-f", str(source)))
+    lines = tab.visit("/services/logs", name="talker").locator(".stdout")
+    expect(lines).to_contain_text(["first"])
+    with source.open("ab") as more:
+        more.write(MARKUP.encode() + b"\n\x1b[31mred\xff\n")
+    expect(lines).to_contain_text(["first", MARKUP, "red\\xff"])
+    assert lines.count() == 3
+    tab.check()
+
+
+def test_failures_are_explained_and_a_task_is_retried(live, tab):
+    live.apply(script("report", 'echo "$0" >&2; exit 3', kind=Kind.TASK))
+    live.apply(service("picky", "true", constraints=(LabelConstraint("disk", "=", (MARKUP,)),)))
+    live.apply(service("yearly", "true", kind=Kind.TASK, cron="0 3 1 1 *"))
+    expect(tab.visit("/services/show", name="picky").locator(".finding")).to_contain_text("Loosen constraints")
+    expect(tab.visit("/")).to_contain_text("Service picky has 0 of 1 replica ready")
+    expect(tab.main).to_contain_text("Task report has failed")
+    expect(tab.visit("/tasks")).to_contain_text("0 3 1 1 *")
+    expect(tab.visit("/tasks/show", name="yearly")).to_contain_text("No runs yet")
+    expect(tab.visit("/tasks/logs", name="report").locator(".stderr")).to_contain_text(MARKUP)
+    expect(tab.visit("/tasks/show", name="report").locator(".finding pre")).to_have_text(MARKUP)
+    assert tab.act("start-run", command="loggos fleet start report") == "done"
+    assert len(live.call("fleet.show", name="report")["runs"]) == 2
+
+
+def test_a_viewer_sees_only_some_workloads_and_changes_none(live, tab_of, tmp_path):
+    live.apply(service("hidden", "sleep", "900"), service("own-task", "true", kind=Kind.TASK))
+    deploy_twice(live, "own-web")
+    live.cli("user", "add", "viewer", cwd=tmp_path)
+    live.cli("grant", "viewer", "fleet", "own-", "--op", "view")
+    tab = tab_of(tmp_path / "viewer.profile")
+    for address in ("/services", "/nodes/show?id=1", "/"):
+        expect(tab.visit(address)).to_contain_text("own-web")
+        assert "hidden" not in tab.main.text_content()
+    expect(tab.main).to_contain_text("everything could be checked")
+    assert "All is well" not in tab.main.inner_text()
+    expect(tab.visit("/services/logs", name="own-web")).to_contain_text("Permission denied")
+    before = status(live, "own-web")
+    tab.visit("/services/revisions", name="own-web")
+    outcomes = [tab.act("scale", replicas=3), tab.act("revert"), tab.act("stop")]
+    tab.visit("/tasks/show", name="own-task")
+    assert all(each.startswith("denied") for each in (*outcomes, tab.act("start-run")))
+    assert all(status(live, "own-web")[key] == before[key] for key in ("state", "revision", "wanted"))
+    assert len(live.call("fleet.show", name="own-task")["runs"]) == 1
+
+
+@pytest.mark.full
+def test_the_equivalent_commands_work(live):
+    live.apply(service("chore", "true", kind=Kind.TASK, cron="0 3 1 1 *"))
+    deploy_twice(live, "app")
+    for action in (Revert(name="app", revision=1), Scale(name="app", replicas=0), StartRun(name="chore")):
+        live.cli(*action.command())
+    assert [status(live, "app")[key] for key in ("revision", "wanted")] == [1, 0]
+    assert "removed" in live.cli(*Stop(name="app", remove=True).command()).stdout
+
+
+@pytest.mark.full
+def test_a_decision_of_the_autoscaler_shows_its_inputs(live, tab):
+    live.apply(service("idle", "sleep", "900", count=2, autoscale=Autoscale(Signal.CPU, 500, 1, 3, down_after_ms=1000)))
+    live.call("fleet.scale", name="idle", replicas=2)
+    wait_for(lambda: status(live, "idle")["wanted"] == 1)
+    expect(tab.visit("/services/events", name="idle")).to_contain_text("signal cpu, target 0.5")
+    expect(tab.visit("/services/show", name="idle").locator("canvas").first).to_be_visible()
