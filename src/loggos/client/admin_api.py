@@ -103,10 +103,17 @@ def post(connection: http.client.HTTPConnection, route: str, body: bytes, creden
 
     Return the HTTP status, together with the decoded result or the server's error message. Raises OutcomeUnknown.
     """
-    headers = {"Content-Type": "application/json"} | ({"Authorization": credentials} if credentials else {})
+    return exchange(connection, f"/api/v1/{route}", body, {"Authorization": credentials} if credentials else {}, timeout_s)
+
+
+def exchange(
+    connection: http.client.HTTPConnection, path: str, body: bytes | None, headers: dict[str, str], timeout_s: float
+) -> tuple[int, Any]:
+    """POST the JSON `body` to `path`, or GET `path` if there is no body. This returns and raises the same as `post`."""
+    route = path.removeprefix("/api/v1/")
     try:
         connection.sock.settimeout(timeout_s)
-        connection.request("POST", f"/api/v1/{route}", body, headers)
+        connection.request("GET" if body is None else "POST", path, body, {"Content-Type": "application/json", **headers})
         response = connection.getresponse()
         data = response.read()
     except (OSError, http.client.HTTPException) as error:
@@ -116,7 +123,8 @@ def post(connection: http.client.HTTPConnection, route: str, body: bytes, creden
     is_json = response.getheader("content-type") == "application/json"
     if response.status == http.client.OK:
         return response.status, msgspec.json.decode(data) if is_json else data
-    return response.status, msgspec.json.decode(data)["error"] if is_json else data[:300].decode(errors="replace").strip()
+    text = data[:300].decode(errors="replace").strip()
+    return response.status, msgspec.json.decode(data).get("error", text) if is_json else text
 
 
 def describe_failures(reasons: dict[str, str]) -> str:

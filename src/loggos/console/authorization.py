@@ -71,6 +71,8 @@ class Gateway:
         try:
             if not request.path.startswith(API_PATH):
                 await self._admit(request, page_right(request.path))
+                if request.keeps_alive:
+                    admitted()
                 return page(request)
             return await self._call(request, admitted)
         except (ApiError, HttpError) as error:
@@ -129,7 +131,8 @@ class Gateway:
         credentials = parse_basic(request.authorization)
         if credentials is None:
             raise SignInError("this cluster requires a user: name a profile with --profile or LOGGOS_PROFILE, or use Basic auth")
-        principal = await access.sign_in(*credentials, request.client)
+        known = access.verify(*credentials, request.client) if request.is_known else None  # one audit line for each connection
+        principal = known or await access.sign_in(*credentials, request.client)
         may_monitor = principal.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
         if not (principal.is_admin or right is Right.USER or (right is Right.MONITOR and may_monitor)):
             access.record_denial(principal, request.method, request.path, request.client)

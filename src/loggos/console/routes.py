@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from loggos.app.build import Node
 from loggos.console import zookeeper_commands
+from loggos.console.directory import describe_nodes
 from loggos.console.health import TEXT, service_health
 from loggos.console.overview import render_overview
 from loggos.node.http_server import HttpRequest, HttpResponse, Page
@@ -58,6 +59,7 @@ def console_pages(node: Node) -> dict[str, Page]:
         "/": overview,
         "/metrics": metrics,
         "/status": _json(node.status),
+        "/directory": _json(partial(describe_nodes, node)),
         "/digest": _json(node.scrub),
         "/health": health,
         **{f"/health/{each.NAME}": partial(child_health, each.PROCESS) for each in node.served},

@@ -49,6 +49,7 @@ class HttpRequest(NamedTuple):
     body: bytes = b""
     client: Client = Client("console", "")
     is_known: bool = False  # the previous request on its connection was admitted with the same credentials
+    keeps_alive: bool = False  # it has a Keep-Alive header, with which the web console asks to keep an admitted connection
 
 
 class HttpError(ClientError):
@@ -179,6 +180,7 @@ class _Connection(asyncio.Protocol):
             body=bytes(self._body),
             client=client_of(self._server.protocol, self._transport),
             is_known=header(b"authorization") == self._known_credentials,
+            keeps_alive=bool(header(b"keep-alive")) and received.method != b"HEAD",
         )
         gate = self._server.gate
         if reason := self._rejection_reason(received):
@@ -205,7 +207,7 @@ class _Connection(asyncio.Protocol):
 
     def _respond(self, request: HttpRequest, response: HttpResponse) -> None:
         is_reusable = self._is_admitted and self._http.their_state is h11.DONE and not self._http.trailing_data[0]
-        if self._server.keeps_alive and is_reusable:
+        if (self._server.keeps_alive or request.keeps_alive) and is_reusable:
             self._known_credentials = request.authorization
             self._send_and_continue(response)
         else:

@@ -46,6 +46,8 @@ class FleetClient:
     some are known. With a profile the client uses TLS and signs in. Without, it uses the node's token if it can read it (F11).
     """
 
+    idle_s_max = IDLE_S_MAX
+
     def __init__(self, cluster: str = "", profile: Profile | None = None, *, agents: Sequence[str] = ()) -> None:
         self.cluster = cluster or ",".join(profile.cluster if profile is not None else ())
         self.profile = profile
@@ -166,7 +168,7 @@ class FleetClient:
             return None
         poller = select.poll()
         poller.register(connection.sock, select.POLLIN)
-        if time.monotonic() - self._idle_since_s < IDLE_S_MAX and not poller.poll(0):
+        if time.monotonic() - self._idle_since_s < self.idle_s_max and not poller.poll(0):
             return connection
         connection.close()
         return None

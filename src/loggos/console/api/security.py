@@ -16,6 +16,7 @@ from loggos.app.services.registry import client_ports
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.console.api.members import list_members
 from loggos.console.api.users import change_and_audit
+from loggos.console.directory import describe_nodes
 from loggos.node.config import parse_address
 from loggos.node.feature_levels import level_not_active_error
 from loggos.security.authority import Authority
@@ -99,6 +100,11 @@ async def listeners(call: Call, arguments: Arguments) -> dict[str, int]:
     return client_ports(call.node.config.services)
 
 
+async def directory(call: Call, arguments: Arguments) -> dict[str, Any]:
+    """Return the addresses of all nodes, and the caller's roles and grants."""
+    return {**describe_nodes(call.node), "principal": call.principal}
+
+
 async def describe_caller(call: Call, arguments: Arguments) -> dict[str, Any]:
     """Return the caller's roles and grants, and whether this node is in mixed mode or trusts several CAs."""
     access = call.node.access
@@ -173,6 +179,7 @@ ROUTES: Final = {
     "security/enforce": Route(Right.ADMIN, Step, enforce),
     "security/client-settings": Route(Right.USER, Arguments, client_settings),
     "security/caller": Route(Right.USER, Arguments, describe_caller),
+    "security/directory": Route(Right.USER, Arguments, directory),
     "security/listeners": Route(Right.USER, Arguments, listeners),
     "security/start-rotation": Route(Right.ADMIN, Arguments, start_rotation),
     "security/finish-rotation": Route(Right.ADMIN, Step, finish_rotation),

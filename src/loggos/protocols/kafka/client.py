@@ -9,6 +9,7 @@ With a profile, it connects over TLS and signs in with SASL PLAIN. It never fall
 
 from __future__ import annotations
 
+import select
 import socket
 import struct
 import time
@@ -71,6 +72,7 @@ class BrokerConnection:
     def __init__(self, address: tuple[str, int], timeout_s: float, profile: Profile | None = None) -> None:
         self._where = f"{address[0]}:{address[1]}"
         self._correlation_id = 0
+        self._awaits_response = False
         try:
             self._socket = socket.create_connection(address, timeout_s)
         except OSError as error:
@@ -133,6 +135,8 @@ class BrokerConnection:
         if version >= request.flexible_from:
             out.append(0)
         writer(name, "request", version)(out, message)
+        was_in_step = not self._awaits_response
+        self._awaits_response = True
         try:
             self._socket.sendall(_SIZE.pack(len(out)) + out)
             head = self._read(_SIZE.size)
@@ -145,6 +149,7 @@ class BrokerConnection:
             body: Buffer = self._read(size)[4:]
         except OSError as error:
             raise KafkaFailure(f"the broker at {self._where} did not answer {name}: {error.strerror or error}") from None
+        self._awaits_response = not was_in_step
         if version >= response.flexible_from and name != "ApiVersions":
             body = after_tags(body)
         return reader(name, "response", version)(body)
@@ -158,6 +163,14 @@ class BrokerConnection:
             pieces.append(piece)
             size -= len(piece)
         return b"".join(pieces)
+
+    def is_usable(self) -> bool:
+        """Return whether every request has had its response, and neither side has closed the connection."""
+        if self._awaits_response or self._socket.fileno() < 0:
+            return False
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        return not poller.poll(0)
 
     def close(self) -> None:
         """Close the connection."""
@@ -181,8 +194,18 @@ class Kafka:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close all connections."""
         for connection in self._connections.values():
             connection.close()
+
+    def refresh(self) -> None:
+        """Prepare a client that has been idle for further use: forget the list of brokers, and connections that have failed."""
+        self._brokers = {}
+        for address in [address for address, connection in self._connections.items() if not connection.is_usable()]:
+            self._connections.pop(address).close()
 
     def retry(self, action: Callable[[], R], transient: Collection[Code]) -> R:
         """Call `action` and return its result.
