@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
 from typer import Argument, Option
 
@@ -17,6 +17,7 @@ from loggos.cli.members_client import call_repeatable, find_member, refresh_prof
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.membership import (
+    TOKEN_MINUTES_MAX,
     Member,
     avoiding,
     describe_held,
@@ -36,7 +37,6 @@ members_app = command_group(
     "On a machine that `loggos init` or `loggos join` has set up, these commands need no profile."
 )
 
-_MINUTES_MAX: Final = 30 * 24 * 60
 NodeArgument = Annotated[int, Argument(metavar="NODE", help="The node's id, from `loggos members ls`")]
 NodeDirOption = Annotated[
     Path | None, Option("--config-dir", metavar="DIR", help="Use the node of this machine whose configuration is in DIR")
@@ -46,7 +46,7 @@ ReduceOption = Annotated[
 ]
 LossOption = Annotated[bool, Option("--accept-loss", help="Give up the data of which the node has the last copy")]
 ExpiresOption = Annotated[
-    int, Option("--expires-minutes", metavar="N", min=1, max=_MINUTES_MAX, help="How long the join token is valid")
+    int, Option("--expires-minutes", metavar="N", min=1, max=TOKEN_MINUTES_MAX, help="How long the join token is valid")
 ]
 
 

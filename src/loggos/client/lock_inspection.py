@@ -65,7 +65,7 @@ class Listing(msgspec.Struct, frozen=True):
 class LockState(msgspec.Struct, frozen=True):
     """A "lock", "read/write lock", "semaphore" or "election", with its clients in the order of their turns.
 
-    Of a very long queue only the start is listed, and `unlisted` counts the rest. `leases` is a semaphore's size, if it is stored.
+    Of a long queue only the start is listed, and `unlisted` counts the rest. `leases` is a semaphore's size, if it is stored.
     """
 
     path: str

@@ -6,7 +6,7 @@ A member is the JSON form of `MemberView` (console/api/members.py), and a progre
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -15,6 +15,7 @@ from loggos.security.profile import Profile
 
 Member = dict[str, Any]
 Progress = dict[str, Any]
+TOKEN_MINUTES_MAX: Final = 30 * 24 * 60  # a join token gives full access, so a forgotten one must expire
 
 
 def join_command(issued: Mapping[str, Any]) -> str:

@@ -1,5 +1,17 @@
 """Lists the pages and actions of this area."""
 
-from loggos.ui.area import Area
+from __future__ import annotations
 
-AREA = Area()
+from loggos.ui.area import Area
+from loggos.ui.coordination import actions, locks, sessions, znodes
+
+AREA = Area(
+    pages={
+        "/znodes": znodes.show_znode,
+        "/locks": locks.list_locks,
+        "/locks/show": locks.show_lock,
+        "/sessions": sessions.list_sessions,
+        "/sessions/show": sessions.show_session,
+    },
+    actions={"create-znode": actions.CreateZnode, "set-znode": actions.SetZnode, "delete-znode": actions.DeleteZnode},
+)

@@ -1,0 +1,60 @@
+"""What the signed-in user may do. Pages ask first, because each denied read would be a line in the cluster's audit log."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+
+from loggos.client.admin_api import AdminError
+from loggos.security.grants import ANONYMOUS, CLUSTER_NAME, Operation, Principal, ResourceType
+from loggos.ui.clients import Clients
+from loggos.ui.failures import NotServedError
+from loggos.ui.request import Request
+
+SLOW_AGE_S: Final = 14.0  # for what rarely changes: it is read at every third refresh
+
+
+class Caller(msgspec.Struct, frozen=True):
+    """The user's rights, and the state of the cluster's security. The nodes still check every request."""
+
+    principal: Principal
+    is_mixed: bool = False
+    is_rotating: bool = False
+    has_api: bool = True
+
+    @property
+    def may_administer(self) -> bool:
+        """Whether the user may make every call of the admin API."""
+        return self.has_api and (self.principal.is_admin or self.principal.is_anonymous)
+
+    @property
+    def may_monitor(self) -> bool:
+        """Whether the user may list the members."""
+        return self.has_api and self.principal.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
+
+
+def _load_caller(clients: Clients) -> Caller:
+    try:
+        return msgspec.convert(clients.admin.call("security/caller"), Caller)
+    except AdminError as error:
+        if clients.profile is None and error.status == HTTPStatus.FORBIDDEN:
+            return Caller(ANONYMOUS, has_api=False)
+        raise
+
+
+def read_caller(request: Request) -> Caller:
+    """Return the signed-in user's rights."""
+    return request.read("Your rights", _load_caller, age_s=SLOW_AGE_S)
+
+
+def require_api(request: Request) -> Caller:
+    """Return the signed-in user's rights. Raises NotServedError if the admin API is off."""
+    caller = read_caller(request)
+    if not caller.has_api:
+        raise NotServedError(
+            "this page needs the admin API, which is off for clients without a user. Secure the cluster, starting with "
+            "`loggos secure init`, or on a trusted network set `security.anonymous_admin = true` on its nodes"
+        )
+    return caller

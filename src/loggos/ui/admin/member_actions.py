@@ -1,0 +1,130 @@
+"""The actions that drain, remove and add members, with the checks of `loggos members`."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Final
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.client import membership
+from loggos.client.admin_api import AdminClient
+from loggos.client.membership import Member, Progress, member_id
+from loggos.ui.actions import Action, Done, Input
+from loggos.ui.admin.commands import command_words
+from loggos.ui.admin.members import find_member, load_members
+from loggos.ui.formatting import counted
+from loggos.ui.request import Request, link
+
+DRAIN_WAIT_S: Final = 5.0  # enough for a node with little data, and short enough for a dialog
+_POLL_S: Final = 0.5
+ReduceReplication = Annotated[bool, Input("Reduce replication", "allow fewer replicas than a topic or a file asks for")]
+
+
+class _MemberAction(Action, frozen=True, kw_only=True):
+    """An action on one member. Ids are reused, so `joined` may name the log slot in which that member joined."""
+
+    node: int
+    joined: int | None = None
+
+    def _find(self, request: Request) -> tuple[list[Member], Member]:
+        members = load_members(request.clients)
+        member = find_member(members, self.node)
+        if self.joined not in (None, member["joined"]):
+            raise InputError(f"node {self.node} was replaced meanwhile: close this dialog, and check the node again")
+        return members, member
+
+
+class Drain(_MemberAction, frozen=True):
+    """Starts to move a member's data and tasks to the others."""
+
+    TITLE = "Drain node {node}"
+    BUTTON = "Drain"
+    WARNING = "Its partitions and blocks move to the other nodes, and its tasks are restarted there. It stays a member."
+    reduce_replication: ReduceReplication = False
+
+    def command(self) -> list[str]:
+        return command_words("members drain", [str(self.node)], "--no-wait", reduce_replication=self.reduce_replication)
+
+    def run(self, request: Request) -> Done:
+        _, member = self._find(request)
+        request.clients.admin.call("members/drain", **member_id(member), reduce_replication=self.reduce_replication)
+        return Done(f"Node {self.node} is draining.")
+
+
+class CancelDrain(_MemberAction, frozen=True):
+    """Returns a draining member to service."""
+
+    TITLE = "End the drain of node {node}"
+    BUTTON = "End drain"
+
+    def command(self) -> list[str]:
+        return ["members", "drain", str(self.node), "--cancel"]
+
+    def run(self, request: Request) -> Done:
+        _, member = self._find(request)
+        request.clients.admin.call("members/cancel-drain", **member_id(member))
+        return Done(f"Node {self.node} takes its share again.")
+
+
+class RemoveMember(_MemberAction, frozen=True):
+    """Drains a member, and removes it if that has ended within DRAIN_WAIT_S. Otherwise the user repeats the action later."""
+
+    TITLE = "Remove node {node}"
+    BUTTON = "Remove"
+    WARNING = "The node is drained, and then leaves the cluster permanently. {effects}"
+    effects: str = ""
+    reduce_replication: ReduceReplication = False
+    accept_loss: Annotated[bool, Input("Accept data loss", "what the node cannot hand over is lost permanently")] = False
+
+    @property
+    def _accepted(self) -> dict[str, bool]:
+        return {"reduce_replication": self.reduce_replication, "accept_loss": self.accept_loss}
+
+    def command(self) -> list[str]:
+        return command_words("members remove", [str(self.node)], **self._accepted)
+
+    def run(self, request: Request) -> Done:
+        members, member = self._find(request)
+        if obstacle := membership.removal_obstacle(members, member):
+            raise InputError(obstacle)
+        api = membership.avoiding(request.clients.admin, members, member)
+        api.call("members/drain", **member_id(member), **self._accepted)
+        progress = _wait_briefly(api, member)
+        if not progress["can_remove"]:
+            message = f"Node {self.node} is draining, and is not removed yet. Choose Remove again once it is drained."
+            return Done(message, link("/members/show", id=self.node))
+        api.call("members/remove", **member_id(member))
+        sentences = [f"Removed node {self.node}."]
+        if loss := membership.describe_loss(progress):
+            sentences.append(f"The last copy of {loss} is gone; `loggos fs fsck` lists the damaged files.")
+        if api.profile is not None:
+            sentences.append(f"Note that {membership.key_warning(self.node)}.")
+        sentences.append("It stops by itself. If systemd runs it, run this on its machine.")
+        return Done(" ".join(sentences), "/members", "systemctl disable --now loggos")
+
+
+def _wait_briefly(api: AdminClient, member: Member) -> Progress:
+    deadline_s = time.monotonic() + DRAIN_WAIT_S
+    while True:
+        progress: Progress = api.call("members/progress", **member_id(member))
+        if progress["can_remove"] or time.monotonic() > deadline_s:
+            return progress
+        time.sleep(_POLL_S)
+
+
+class IssueJoinCommand(Action, frozen=True):
+    """Shows the command with which one more machine joins."""
+
+    TITLE = "Add a node"
+    BUTTON = "Show the join command"
+    minutes: Annotated[int, msgspec.Meta(ge=1, le=membership.TOKEN_MINUTES_MAX), Input("Minutes until the command expires")] = 60
+
+    def command(self) -> list[str]:
+        return ["members", "token", "--expires-minutes", str(self.minutes)]
+
+    def run(self, request: Request) -> Done:
+        issued = request.clients.admin.call("members/token", lifetime_ms=self.minutes * 60_000)
+        message = f"Run this on the machine within {counted(self.minutes, 'minute')}. Keep it secret: it gives full access, once."
+        return Done(message, shown_once=membership.join_command(issued))

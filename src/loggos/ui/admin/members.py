@@ -1,0 +1,105 @@
+"""The pages of the cluster's members: their votes, the failures that they tolerate, and their drains."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from loggos.client import membership
+from loggos.client.membership import Member, Progress
+from loggos.ui.admin.caller import SLOW_AGE_S, require_api
+from loggos.ui.area import Problem, View
+from loggos.ui.clients import Clients
+from loggos.ui.failures import NotFoundError
+from loggos.ui.request import AGE_S, Request, link
+
+
+def load_members(clients: Clients) -> list[Member]:
+    """Return the members as the leader sees them, or as any node does if there is no leader."""
+    return list(clients.admin.call("members/list"))
+
+
+def read_members(request: Request, age_s: float = AGE_S) -> list[Member]:
+    """Return the members. Raises PermissionError if the user may not see them."""
+    caller = require_api(request)
+    if not caller.may_monitor:
+        raise PermissionError(f"to see the members, ask for `loggos grant {caller.principal.name} cluster --op read`")
+    members = request.read("Members", load_members, age_s=age_s)
+    if not any(member["is_leader"] for member in members):
+        request.mark_stale("Members", "the cluster has no leader, so this is one node's view")
+    return members
+
+
+def find_member(members: Sequence[Member], node: int) -> Member:
+    """Return the member with this id. Raises NotFoundError."""
+    for member in members:
+        if member["node"] == node:
+            return member
+    raise NotFoundError(f"the cluster has no node {node}: `loggos members ls` lists its nodes")
+
+
+def _load_progress(clients: Clients, node: int, joined: int) -> Progress:
+    return dict(clients.admin.call("members/progress", node=node, joined=joined))
+
+
+def _read_progress(request: Request, member: Member) -> Progress | None:
+    node = member["node"]  # For this read, a node goes through all partitions and blocks.
+    return request.read_optional(f"Data of node {node}", _load_progress, node, member["joined"], age_s=SLOW_AGE_S)
+
+
+def read_drains(request: Request, members: Sequence[Member]) -> dict[int, Progress]:
+    """Return the progress of each member that is draining."""
+    return {each["node"]: progress for each in members if each["is_draining"] and (progress := _read_progress(request, each))}
+
+
+def drain_problems(drains: Mapping[int, Progress]) -> list[Problem]:
+    """Return a problem for each drain that needs more than time."""
+    return [
+        Problem(
+            f"The drain of node {node} is held up",
+            "; ".join(progress["blockers"]),
+            f"remove the cause, or end the drain with `loggos members drain {node} --cancel`",
+            link("/members/show", id=node),
+        )
+        for node, progress in drains.items()
+        if progress["is_draining"] and progress["blockers"] and not progress["can_remove"]
+    ]
+
+
+def list_members(request: Request) -> View:
+    """List the members, and say how many more voters may fail."""
+    members = read_members(request)
+    voters = [each for each in members if each["role"] == "voter"]
+    search = request.text("search", "")
+    drains = read_drains(request, members)
+    variables = {
+        "members": request.paged([each for each in members if search in "node {node} {address} {zone} {role}".format_map(each)]),
+        "leader": next((each for each in members if each["is_leader"]), None),
+        "count": len(members),
+        "voters": len(voters),
+        "running": sum(each["is_connected"] for each in voters),
+        "quorum": len(voters) // 2 + 1,
+        "warnings": membership.voter_warnings(members),
+        "drains": drains,
+        "problems": drain_problems(drains),
+        "membership": membership,
+    }
+    return View("admin/members.html", "Members", variables)
+
+
+def show_member(request: Request) -> View:
+    """Show what a member holds, how far its drain is, and what its removal would cost."""
+    members = read_members(request)
+    member = find_member(members, request.number("id"))
+    progress = _read_progress(request, member)
+    effects = [f"Afterwards, {each}." for each in membership.voter_warnings([each for each in members if each is not member])]
+    if progress and (loss := membership.describe_loss(progress)):
+        effects.append(f"It has the last copy of {loss}.")
+    variables = {
+        "member": member,
+        "progress": progress,
+        "problems": drain_problems({member["node"]: progress} if progress else {}),
+        "obstacle": membership.removal_obstacle(members, member),
+        "effects": effects,
+        "membership": membership,
+    }
+    return View("admin/member.html", f"Node {member['node']}", variables)

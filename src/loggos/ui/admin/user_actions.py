@@ -1,0 +1,175 @@
+"""The actions that change users, their secrets and roles, and grants."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from msgspec.structs import replace
+
+from loggos.base.errors import InputError
+from loggos.client.grants import RESOURCES, grant_warnings, grants_still_allow, grants_to_revoke, make_grants, unknown_user
+from loggos.client.membership import blank_profile
+from loggos.ui.actions import Action, Done, Input
+from loggos.ui.admin.commands import command_words
+from loggos.ui.admin.users import load_grants
+from loggos.ui.clients import Clients
+from loggos.ui.failures import NotFoundError, NotServedError
+from loggos.ui.formatting import counted
+from loggos.ui.request import Request, link
+
+Roles = Annotated[str, Input("Roles", "separated by spaces or commas. The role `admin` may do anything")]
+
+
+def _split(text: str) -> list[str]:
+    return text.replace(",", " ").split()
+
+
+def _repeated(option: str, text: str) -> list[str]:
+    return [word for value in _split(text) for word in (option, value)]
+
+
+def _issue_profile(clients: Clients, route: str, name: str, **arguments: Any) -> Done:
+    """Make a call that creates a secret. The settings are read before it, because a secret that is not shown is lost."""
+    if clients.profile is None:
+        raise NotServedError("this cluster has no users: see `loggos secure --help`")
+    blank = blank_profile(clients.profile, name, clients.admin.call("security/client-settings"))
+    profile = replace(blank, secret=clients.admin.call(route, name=name, **arguments)["secret"])
+    message = f"Save this as {name}.profile, readable only by its owner. It holds the only copy of the secret."
+    return Done(message, link("/users/show", name=name), profile.to_toml())
+
+
+class AddUser(Action, frozen=True):
+    """Adds a user, and shows its profile once."""
+
+    TITLE = "Add a user"
+    BUTTON = "Add"
+    name: Annotated[str, Input("Name")]
+    roles: Roles = ""
+
+    def command(self) -> list[str]:
+        return command_words("user add", [self.name], *_repeated("--role", self.roles))
+
+    def run(self, request: Request) -> Done:
+        return _issue_profile(request.clients, "users/add", self.name, roles=_split(self.roles))
+
+
+class RemoveUser(Action, frozen=True):
+    """Removes a user."""
+
+    TITLE = "Remove the user {name}"
+    BUTTON = "Remove"
+    WARNING = "The user's secrets and grants are deleted, and its connections are closed."
+    name: str
+
+    def command(self) -> list[str]:
+        return command_words("user rm", [self.name])
+
+    def run(self, request: Request) -> Done:
+        request.clients.admin.call("users/remove", name=self.name)
+        return Done(f"Removed the user {self.name}.", "/users")
+
+
+class RotateSecret(Action, frozen=True):
+    """Gives a user another secret, and shows its profile once."""
+
+    TITLE = "Rotate the secret of {name}"
+    BUTTON = "Rotate"
+    WARNING = "Unless you keep the old secrets, the clients that use them are disconnected at once."
+    name: str
+    keep_old: Annotated[bool, Input("Keep the old secrets", "retire them once all clients have the next profile")] = False
+
+    def command(self) -> list[str]:
+        return command_words("user rotate", [self.name], keep_old=self.keep_old)
+
+    def run(self, request: Request) -> Done:
+        own = request.clients.profile
+        if own is not None and own.user == self.name and not self.keep_old:
+            raise InputError("a lost response would lock you out: keep your old secrets until you have saved the profile")
+        return _issue_profile(request.clients, "users/rotate", self.name, keep_old=self.keep_old)
+
+
+class RetireSecrets(Action, frozen=True):
+    """Removes all secrets of a user except the latest."""
+
+    TITLE = "Retire the old secrets of {name}"
+    BUTTON = "Retire"
+    WARNING = "Only the latest secret stays valid. Clients that use another one are disconnected."
+    name: str
+
+    def command(self) -> list[str]:
+        return command_words("user rotate", [self.name], "--finish")
+
+    def run(self, request: Request) -> Done:
+        removed = request.clients.admin.call("users/retire", name=self.name)["removed"]
+        return Done(f"Retired {counted(removed, 'secret')} of {self.name}.")
+
+
+class SetRoles(Action, frozen=True):
+    """Replaces a user's roles."""
+
+    TITLE = "Set the roles of {name}"
+    BUTTON = "Save"
+    name: str
+    roles: Roles = ""
+
+    def command(self) -> list[str]:
+        return command_words("user set-roles", [self.name], *_repeated("--role", self.roles))
+
+    def run(self, request: Request) -> Done:
+        request.clients.admin.call("users/set-roles", name=self.name, roles=_split(self.roles))
+        return Done(f"Roles of {self.name}: {', '.join(_split(self.roles)) or 'none'}.")
+
+
+class AddGrant(Action, frozen=True):
+    """Allows or denies a user or a role the use of a service."""
+
+    TITLE = "Grant access"
+    BUTTON = "Grant"
+    who: Annotated[str, Input("Subject", "a user, `role:NAME`, or `*` for every user")]
+    service: Annotated[str, Input("Service", "a user who may submit to the fleet can run any code", tuple(RESOURCES))] = "streams"
+    prefix: Annotated[str, Input("Prefix", "a path, the start of a name, or `*`. Leave it empty for jobs and cluster")] = ""
+    operations: Annotated[
+        str, Input("Operations", "such as `read, write`; for the fleet `view, logs, submit`. Empty for all")
+    ] = ""
+    exact: Annotated[bool, Input("Match only this name")] = False
+    deny: Annotated[bool, Input("Deny, whatever other grants allow")] = False
+
+    def command(self) -> list[str]:
+        arguments = [each for each in (self.who, self.service, self.prefix) if each]
+        return command_words("grant", arguments, *_repeated("--op", self.operations), exact=self.exact, deny=self.deny)
+
+    def run(self, request: Request) -> Done:
+        grants = make_grants(self.who, self.service, self.prefix, _split(self.operations), is_exact=self.exact, is_deny=self.deny)
+        users = request.clients.admin.call("users/list")
+        if (name := unknown_user(grants[0].subject, users)) is not None:
+            raise NotFoundError(f"there is no user {name}: add it first, or write `role:{name}` for a role")
+        request.clients.admin.call("grants/change", add=grants)
+        return Done("; ".join([f"Added the grant of {self.who}", *grant_warnings(self.who, grants[0].subject, users)]) + ".")
+
+
+class Revoke(Action, frozen=True):
+    """Removes the grants of a subject on one resource."""
+
+    TITLE = "Revoke a grant of {who}"
+    BUTTON = "Revoke"
+    WARNING = "The change applies at once, also to clients that are connected."
+    who: str
+    service: str
+    prefix: str = ""
+    exact: bool = False
+    deny: bool = False
+
+    def command(self) -> list[str]:
+        arguments = [each for each in (self.who, self.service, self.prefix) if each]
+        return command_words("revoke", arguments, exact=self.exact, deny=self.deny)
+
+    def run(self, request: Request) -> Done:
+        named = make_grants(self.who, self.service, self.prefix, (), is_exact=self.exact, is_deny=self.deny)
+        existing = load_grants(request.clients)
+        removed = grants_to_revoke(existing, named, ())
+        if not removed:
+            raise NotFoundError(f"the grant of {self.who} was revoked meanwhile: close this dialog")
+        request.clients.admin.call("grants/change", remove=removed)
+        if not self.deny and grants_still_allow([each for each in existing if each not in removed], removed):
+            return Done(f"Revoked the grant, but another one of {self.who} still allows this.")
+        return Done(f"Revoked the grant of {self.who}.")

@@ -1,0 +1,83 @@
+"""The page of one znode: its value, Stat, ACL and children."""
+
+from __future__ import annotations
+
+import posixpath
+from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import Any, Final
+
+from kazoo.exceptions import NoAuthError
+
+from loggos.client.lock_inspection import lock_path
+from loggos.client.znodes import check_path
+from loggos.security.grants import ANONYMOUS, Operation, Principal, ResourceType
+from loggos.ui.admin.caller import read_caller
+from loggos.ui.area import View
+from loggos.ui.clients import CALL_TIMEOUT_S, Clients
+from loggos.ui.coordination.connection import zookeeper
+from loggos.ui.coordination.values import show_value
+from loggos.ui.request import AGE_S, Request, link
+
+MANY_CHILDREN: Final = 2_000  # ZooKeeper's protocol lists all names at once, so a longer list is kept for LONG_LIST_AGE_S
+LONG_LIST_AGE_S: Final = 60.0
+
+
+def _load_znode(clients: Clients, path: str) -> tuple[bytes, Any, list[Any]]:
+    with zookeeper(clients, "read", path) as client:
+        data, stat = client.get_async(path).get(timeout=CALL_TIMEOUT_S)
+        acl, _ = client.get_acls_async(path).get(timeout=CALL_TIMEOUT_S)
+    return data or b"", stat, acl
+
+
+def _load_children(clients: Clients, path: str) -> list[str]:
+    with zookeeper(clients, "read", path) as client:
+        return sorted(client.get_children_async(path).get(timeout=CALL_TIMEOUT_S))
+
+
+def _load_stats(clients: Clients, parent: str, names: tuple[str, ...]) -> dict[str, Any]:
+    """Return the Stat of each child that the user may read, or None for one that was deleted."""
+    stats = {}
+    with zookeeper(clients, "read", parent) as client:
+        pending = {name: client.exists_async(posixpath.join(parent, name)) for name in names}
+        for name, result in pending.items():
+            with suppress(NoAuthError):
+                stats[name] = result.get(timeout=CALL_TIMEOUT_S)
+    return stats
+
+
+def _may_read(user: Principal, path: str) -> bool:
+    return user.allows(Operation.READ, ResourceType.ZNODE, path)
+
+
+def show_znode(request: Request) -> View:
+    """Show a znode. A user without a grant for it gets the paths that it has grants for."""
+    check_path(request.text("path", "/"))
+    location = PurePosixPath("/" + request.text("path", "/").lstrip("/"))
+    path = str(location)
+    title = location.name or "Znodes"
+    place = {"path": path, "trail": [(each.name or "Znodes", link("/znodes", path=each)) for each in reversed(location.parents)]}
+    user = read_caller(request).principal if request.clients.profile else ANONYMOUS
+    search = request.text("search", "")
+    if not _may_read(user, path):
+        granted = {each.name for each in user.grants if each.resource is ResourceType.ZNODE and search in each.name}
+        paths = request.paged(sorted(each for each in granted if _may_read(user, each)))
+        return View("coordination/granted.html", title, {**place, "paths": paths, "user": user.name})
+    data, stat, acl = request.read("Znode", _load_znode, path)
+    is_long = stat.numChildren > MANY_CHILDREN
+    names = (
+        request.read("Children", _load_children, path, age_s=LONG_LIST_AGE_S if is_long else AGE_S) if stat.numChildren else []
+    )
+    children = request.paged([name for name in names if search in name])
+    readable = tuple(name for name in children.rows if _may_read(user, posixpath.join(path, name)))
+    candidates = (path, *(posixpath.join(path, name) for name in children.rows))
+    variables = {
+        "value": show_value(data, request.text("format", "")),
+        "stat": stat,
+        "acl": request.paged(acl, "acl_page"),
+        "children": children,
+        "is_long": is_long,
+        "stats": request.read_optional("Children", _load_stats, path, readable) if readable else {},
+        "lock": next(filter(None, map(lock_path, candidates)), ""),
+    }
+    return View("coordination/znode.html", title, {**place, **variables})

@@ -1,0 +1,170 @@
+"""The console's pages for znodes, sessions and locks."""
+
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from kazoo.security import make_digest_acl
+from msgspec.structs import replace
+from playwright.sync_api import expect
+
+from loggos.client.admin_api import AdminClient, AdminError
+from loggos.client.grants import make_grants
+from loggos.client.lock_inspection import describe_locks, find_locks
+from loggos.security.profile import load_profile
+from loggos.ui.coordination.actions import CreateZnode, DeleteZnode, SetZnode
+from tests.fleet.running import wait_for
+from tests.ui.browser import MARKUP
+
+pytestmark = pytest.mark.process
+
+
+def api_of(path):
+    profile = load_profile(path)
+    return AdminClient(profile.consoles, profile)
+
+
+@pytest.fixture(scope="module")
+def api(live):
+    return api_of(live.cluster.profile)
+
+
+@pytest.fixture
+def client(live):
+    with live.cluster.connect() as connected:
+        yield connected
+
+
+@pytest.fixture(scope="module")
+def reader(api, tmp_path_factory):
+    """The profile of a user who may read /app."""
+    path = tmp_path_factory.mktemp("reader") / "profile"
+    replace(api.profile, user="reader", secret=api.call("users/add", name="reader")["secret"]).save(path)
+    api.call("grants/change", add=make_grants("reader", "coordination", "/app", ["read"], is_exact=False, is_deny=False))
+    return path
+
+
+def state(api, path):
+    [lock] = describe_locks(api, [path]).locks
+    return lock.kind, [each.identifier for each in lock.holders], [each.identifier for each in lock.waiters]
+
+
+def test_a_znode_is_created_edited_and_deleted(tab, client):
+    path = f"/edit/{MARKUP}"
+    tab.visit("/znodes")
+    assert tab.act("create-znode", path=path, value=f"\n{MARKUP}\n", command=shlex.quote(path)) == "done"
+    expect(tab.main.locator("pre")).to_have_text(MARKUP)
+    assert tab.act("set-znode", command="--version 0") == "done"
+    assert client.kazoo.get(path)[0] == f"\n{MARKUP}\n".encode()
+    assert tab.act("set-znode", value='{"a":1.10}', command="--version 1") == "done"
+    expect(tab.main.locator("pre")).to_contain_text('"a": 1.10')
+    tab.check()
+
+    tab.main.get_by_text("Edit value").click()
+    client.kazoo.set(path, b"\xff\x00A")
+    tab.dialog.locator("[type=submit]").click()
+    expect(tab.dialog).to_contain_text("changed meanwhile")
+    expect(tab.visit("/znodes", path=path, format="JSON").locator("pre")).to_contain_text("ff 00 41")
+
+    expect(tab.visit("/znodes", path="/edit")).to_contain_text(MARKUP)
+    assert "has children" in tab.act("delete-znode")
+    assert tab.act("delete-znode", recursive=True) == "done"
+    assert client.kazoo.exists("/edit") is None
+
+
+def test_the_commands_do_the_same(live, client):
+    live.cli(*CreateZnode(path="/same/a", value="--json").command())
+    live.cli(*SetZnode(path="/same/a", version=0, value="-1").command())
+    assert client.kazoo.get("/same/a")[0] == b"-1"
+    live.cli(*DeleteZnode(path="/same/a", version=1).command())
+    assert client.kazoo.get_children("/same") == []
+
+
+def test_a_lock_leads_to_its_session_and_watches(tab, api, client):
+    path = f"/locks/{MARKUP}"
+    client.kazoo.exists(f"/watched{MARKUP}", lambda _: None)
+    with ThreadPoolExecutor() as threads, client.read_lock(path, identifier=MARKUP) as held:
+        threads.submit(client.kazoo.WriteLock(path, "writer").acquire)
+        wait_for(lambda: state(api, path) == ("read/write lock", [MARKUP], ["writer"]))
+        expect(tab.visit("/locks")).to_contain_text(path)
+        rows = tab.visit("/locks/show", path=path).locator("tbody tr")
+        expect(rows).to_contain_text([MARKUP, "waiter 1"])
+        expect(rows.first.locator(".number")).to_have_text(str(held.token))
+        rows.first.get_by_text(hex(client.session_id)).click()
+        expect(tab.main).to_contain_text(f"/watched{MARKUP}")
+        tab.check()
+        expect(tab.visit("/sessions", search=hex(client.session_id)).locator("td.number").last).to_have_text("2")
+
+
+@pytest.mark.parametrize("names", ["kazoo", "curator", "stock"])
+def test_a_semaphores_first_waiter_is_no_holder(api, client, names):
+    path = f"/semaphores/{names}"
+
+    def semaphore(name):
+        if names == "stock":
+            return client.kazoo.Semaphore(path, name, max_leases=2)
+        return client.semaphore(path, leases=2, identifier=name, names=names)
+
+    with ThreadPoolExecutor() as threads, semaphore("a"), semaphore("b"):
+        threads.submit(semaphore("c").acquire)
+        leases = path + "/leases" * (names == "curator")
+        wait_for(lambda: state(api, path)[2] if names == "stock" else len(client.kazoo.get_children(leases)) == 3)
+        assert state(api, path) == ("semaphore", ["a", "b"], ["c"])
+        assert find_locks(api, "/semaphores").paths == [path]
+
+
+@pytest.mark.parametrize(
+    ("markers", "expected"),
+    [
+        ("lock- lock-", ("lock", ["0"], ["1"])),
+        ("latch- latch-", ("election", ["0"], ["1"])),
+        ("__READ__ __READ__ __WRIT__ __READ__", ("read/write lock", ["0", "1"], ["2", "3"])),
+        ("member-", ("lock", [], [])),
+    ],
+)
+def test_curators_names(api, client, markers, expected):
+    for turn, marker in enumerate(markers.split()):
+        client.kazoo.create(f"/curator/_c_{9 - turn}-{marker}", b"%d" % turn, ephemeral=True, sequence=True, makepath=True)
+    assert state(api, "/curator") == expected
+    assert find_locks(api, "/curator").paths == ["/curator"] * bool(expected[1])
+
+
+def test_a_user_sees_what_grants_and_acls_allow(client, reader):
+    private = [make_digest_acl("a", "b", all=True)]
+    for path in ("/app/open", "/app/closed", "/other"):
+        client.lock(path, identifier="first").acquire()
+    client.kazoo.set_acls("/app/closed", private)
+    client.kazoo.create("/app/open/x__lock__", b"hidden", private, ephemeral=True, sequence=True)
+    api = api_of(reader)
+    assert find_locks(api).paths == ["/app/open"]
+    assert state(api, "/app/open") == ("lock", ["first"], [""])
+    assert state(api, "/app/closed") == state(api, "/other") == ("lock", [], [])
+    assert describe_locks(api, ["/app/open"]).locks[0].holders[0].client == ""
+    assert client.session_id not in [each["id"] for each in api.call("coordination/sessions")["sessions"]]
+    assert api.call("coordination/watch-counts", ids=[client.session_id]) == []
+    with pytest.raises(AdminError, match="another user"):
+        api.call("coordination/session", id=client.session_id)
+
+
+def test_a_reader_changes_nothing(tab_of, client, reader):
+    client.kazoo.create("/app/config", b"kept", makepath=True)
+    before = client.kazoo.get("/app/config")
+    tab = tab_of(reader)
+    expect(tab.visit("/znodes", path="/").locator("tbody")).to_have_text("/app")
+    tab.visit("/znodes", path="/app/config")
+    for action, inputs in {"create-znode": {"path": "/app/config/a"}, "set-znode": {"value": "x"}, "delete-znode": {}}.items():
+        assert tab.act(action, **inputs).startswith("denied")
+    assert client.kazoo.get("/app/config") == before
+
+
+@pytest.mark.full
+def test_100000_children_are_paged(tab, client):
+    client.kazoo.create("/many")
+    for start in range(0, 100_000, 2_000):
+        with client.kazoo.transaction() as batch:
+            for number in range(start, start + 2_000):
+                batch.create(f"/many/{number:05}")
+    expect(tab.visit("/znodes", path="/many", page=2_000)).to_contain_text("99,951 to 100,000 of 100,000")
+    expect(tab.visit("/znodes", path="/many", search="54321").locator("tbody").first.locator("tr")).to_have_count(1)
+    assert "nothing was deleted" in tab.act("delete-znode", recursive=True)
+    assert client.kazoo.exists("/many").numChildren == 100_000
