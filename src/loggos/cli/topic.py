@@ -277,6 +277,7 @@ def send(
     partitioner: Annotated[
         str, Option(help="How the key selects a partition: crc32 (as librdkafka) or murmur2 (as Java and kafka-python)")
     ] = "crc32",
+    value: Annotated[str | None, Option(help="Send this as one record, instead of reading standard input")] = None,
     cluster: Cluster = None,
     kafka: Servers = None,
 ) -> None:
@@ -288,7 +289,7 @@ def send(
 
     raw_key = None if key is None else os.fsencode(key)
     with _topic(name, cluster, kafka, partitioner) as topic:
-        lines = (line.rstrip(b"\n") for line in sys.stdin.buffer)
+        lines = (line.rstrip(b"\n") for line in sys.stdin.buffer) if value is None else [os.fsencode(value)]
         try:
             count = topic.send_all(lines, key=None if raw_key is None else lambda line: raw_key)
         except TopicError as error:

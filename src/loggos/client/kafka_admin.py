@@ -21,7 +21,7 @@ LATEST: Final = -1
 EARLIEST: Final = -2
 _TOPIC: Final = 2  # the resource type of topics
 _SET, _DELETE = 0, 1
-_SET_BY_TOPIC: Final = 1  # the config source of a topic's own settings
+SET_BY_TOPIC: Final = 1  # the config source of a topic's own settings
 _TIMEOUT_MS: Final = 30_000
 # Apache Kafka creates __consumer_offsets at the first request about a group, and loads it after each restart.
 _COORDINATOR_NOT_READY: Final = (Code.COORDINATOR_NOT_AVAILABLE, Code.COORDINATOR_LOAD_IN_PROGRESS, Code.NOT_COORDINATOR)
@@ -77,10 +77,7 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
         }
         for one in sorted(found.partitions, key=lambda one: int(one.partition_index))
     ]
-    resource = {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": None}
-    (response,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
-    raise_for_error(response.error_code, f"settings of {name}", response.error_message)
-    own = [one for one in response.configs if one.config_source == _SET_BY_TOPIC]
+    own = [one for one in topic_configs(kafka, name) if one.config_source == SET_BY_TOPIC]
     without_effect = {one.name: one.documentation for one in own if (one.documentation or "").startswith(NO_EFFECT)}
     return {
         "topic": name,
@@ -88,6 +85,14 @@ def topic(kafka: Kafka, name: str) -> dict[str, Any]:
         "settings": {one.name: one.value for one in own},
         "without_effect": without_effect,
     }
+
+
+def topic_configs(kafka: Kafka, name: str) -> list[Any]:
+    """Return all of a topic's entries in DescribeConfigs, including its defaults."""
+    resource = {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": None}
+    (response,) = kafka.any().ask("DescribeConfigs", {"resources": [resource], "include_documentation": True}).results
+    raise_for_error(response.error_code, f"settings of {name}", response.error_message)
+    return list(response.configs)
 
 
 def create(
@@ -153,17 +158,29 @@ def offsets(kafka: Kafka, partitions: Iterable[tuple[str, int]], timestamp: int)
     Partitions without a leader, and those of deleted topics, are omitted.
     """
     wanted = set(partitions)
-    by_leader: dict[int, list[tuple[str, int]]] = {}
+    leaders = {}
     for topic in _metadata(kafka, sorted({name for name, _ in wanted})) if wanted else ():
         if topic.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION:
             raise_for_error(topic.error_code, f"topic {topic.name}")
         for one in topic.partitions:
-            if (topic.name, one.partition_index) in wanted and one.leader_id >= 0:
-                by_leader.setdefault(one.leader_id, []).append((topic.name, one.partition_index))
+            if (topic.name, one.partition_index) in wanted:
+                leaders[topic.name, one.partition_index] = one.leader_id
+    return offsets_from_leaders(kafka, leaders, timestamp)
+
+
+def offsets_from_leaders(
+    kafka: Kafka, leaders: Mapping[tuple[str, int], int], timestamp: int, *, is_committed: bool = False
+) -> dict[tuple[str, int], int]:
+    """Like `offsets`, for partitions whose leaders are known. With `is_committed`, LATEST is the last stable offset."""
+    by_leader: dict[int, list[tuple[str, int]]] = {}
+    for key, leader in leaders.items():
+        if leader >= 0:
+            by_leader.setdefault(leader, []).append(key)
     found = {}
     for leader, asked in by_leader.items():
         topics = [{"name": name, "partitions": [{"partition_index": number, "timestamp": timestamp}]} for name, number in asked]
-        for answer in kafka.broker(leader).ask("ListOffsets", {"replica_id": -1, "topics": topics}).topics:
+        message = {"replica_id": -1, "isolation_level": int(is_committed), "topics": topics}
+        for answer in kafka.broker(leader).ask("ListOffsets", message).topics:
             for one in answer.partitions:
                 if one.error_code == Code.NONE:
                     found[answer.name, one.partition_index] = one.offset
@@ -218,7 +235,8 @@ def explain_group(kafka: Kafka, name: str) -> list[str]:
     return [f"the group is {found['state'].lower()}", *members, "the reasons for its rebalances are in its coordinator's log"]
 
 
-def _group(kafka: Kafka, name: str) -> dict[str, Any]:
+def describe_group(kafka: Kafka, name: str) -> tuple[Any, dict[tuple[str, int], int]]:
+    """Return a group's entry in DescribeGroups or ConsumerGroupDescribe, and its committed offsets. It does not retry."""
     coordinator = kafka.coordinator(name)
     (response,) = coordinator.ask("DescribeGroups", {"groups": [name]}).groups
     if response.error_code and response.error_code != Code.GROUP_ID_NOT_FOUND:
@@ -228,6 +246,11 @@ def _group(kafka: Kafka, name: str) -> dict[str, Any]:
     committed = _committed(coordinator, name)
     if not committed and (response.error_code or response.group_state == "Dead"):
         raise KafkaFailure(f"there is no group {name}", Code.GROUP_ID_NOT_FOUND)
+    return response, committed
+
+
+def _group(kafka: Kafka, name: str) -> dict[str, Any]:
+    response, committed = describe_group(kafka, name)
     ends = offsets(kafka, committed, LATEST)
     positions = [
         {"topic": key[0], "partition": key[1], "offset": offset, "end": ends.get(key), "lag": _lag(ends.get(key), offset)}

@@ -38,6 +38,11 @@ def records_of(data: Buffer, batch: BatchHeader, size_max: int, at: int = 0) -> 
     body = memoryview(data)[at + HEADER_BYTES : at + batch.size]
     if batch.codec:
         body = memoryview(decompress(body, batch.codec, size_max))
+    yield from records_in(body, batch)
+
+
+def records_in(body: memoryview, batch: BatchHeader) -> Iterator[BatchRecord]:
+    """Yield the records in a batch's uncompressed `body`. Raises CorruptRecordsError if they are malformed."""
     position = 0
     try:
         for _ in range(batch.records):
@@ -69,11 +74,44 @@ def has_headers(tombstone: BatchRecord) -> bool:
     return bytes(whole[at:]) != b"\0"
 
 
+def value_and_headers(record: BatchRecord) -> tuple[bytes | None, list[tuple[bytes, bytes | None]]]:
+    """Return a record's value, and the name and value of each header. Raises CorruptRecordsError if it is malformed."""
+    whole = record.whole
+    headers = []
+    try:
+        _, at = _varint(whole, _varint(whole, 0)[1] + 1)  # the timestamp, after the length and the attributes
+        _, at = _nullable_bytes(whole, _varint(whole, at)[1])  # the key, after the offset
+        value, at = _nullable_bytes(whole, at)
+        _after_headers(whole, at)  # bounds their number
+        count, at = _varint(whole, at)
+        for _ in range(count):
+            name, at = _nullable_bytes(whole, at)
+            content, at = _nullable_bytes(whole, at)
+            headers.append((name or b"", content))
+    except IndexError:
+        raise CorruptRecordsError("a record is truncated") from None
+    return value, headers
+
+
+def _nullable_bytes(data: Buffer, at: int) -> tuple[bytes | None, int]:
+    length, at = _varint(data, at)
+    if at + length > len(data):
+        raise CorruptRecordsError("a field is longer than its record")
+    return (None, at) if length < 0 else (bytes(data[at : at + length]), at + length)
+
+
 def tombstone_batch(key: bytes, now_ms: int) -> bytearray:
     """Return a batch with one tombstone for the key. Its base offset and leader epoch are not set yet."""
+    return single_record_batch(key, None, now_ms)
+
+
+def single_record_batch(key: bytes | None, value: bytes | None, now_ms: int) -> bytearray:
+    """Return a batch with one record. Its base offset and leader epoch are not set yet."""
     record = bytearray(3)  # the attributes, and the deltas of the timestamp and the offset
-    put_varint(record, 2 * len(key))
-    record += key + b"\1\0"  # a null value, and no headers
+    for field in (key, value):
+        put_varint(record, 1 if field is None else 2 * len(field))  # 1 is the zigzag encoding of -1
+        record += field or b""
+    record.append(0)  # no headers
     body = bytearray()
     put_varint(body, 2 * len(record))
     return _build_batch(BatchHeader(0, 0, 0, MAGIC, 0, 0, 0, now_ms, now_ms, -1, -1, -1, 1), body + record, 0)

@@ -1,1 +1,1 @@
-"""The console's streams pages."""
+"""The console's pages for topics, their records, and consumer groups."""

@@ -2,41 +2,30 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from loggos.ui.area import Area
+from loggos.ui.streams import actions, groups, records, topics
+from loggos.ui.streams.problems import find_problems
 
-from loggos.client import kafka_admin
-from loggos.ui.actions import Action, Done, Input
-from loggos.ui.area import Area, View
-from loggos.ui.clients import Clients
-from loggos.ui.request import Request
-
-
-def read_topics(clients: Clients) -> kafka_admin.Rows:
-    """Return the topics that the user may see."""
-    with clients.kafka() as kafka:
-        return kafka_admin.topics(kafka)
-
-
-def topics(request: Request) -> View:
-    """List the topics."""
-    return View("streams/topics.html", "Topics", {"topics": request.paged(request.read("Topics", read_topics))})
-
-
-class CreateTopic(Action, frozen=True):
-    """Creates a topic."""
-
-    TITLE = "Create a topic"
-    BUTTON = "Create"
-    name: Annotated[str, Input("Name")]
-    partitions: Annotated[int, Input("Partitions")] = 1
-
-    def command(self) -> list[str]:
-        return ["topic", "create", self.name, "--partitions", str(self.partitions)]
-
-    def run(self, request: Request) -> Done:
-        with request.clients.kafka() as kafka:
-            kafka_admin.create(kafka, self.name, self.partitions, -1, {})
-        return Done(f"Created the topic {self.name}.")
-
-
-AREA = Area(pages={"/topics": topics}, actions={"create-topic": CreateTopic})
+AREA = Area(
+    pages={
+        "/topics": topics.list_topics,
+        "/topics/show": topics.show_topic,
+        "/topics/settings": topics.show_settings,
+        "/topics/groups": topics.show_consumers,
+        "/topics/acls": topics.show_acls,
+        "/topics/records": records.show_records,
+        "/topics/download": records.download_record,
+        "/groups": groups.list_groups,
+        "/groups/show": groups.show_group,
+    },
+    actions={
+        "create-topic": actions.CreateTopic,
+        "add-partitions": actions.AddPartitions,
+        "alter-topic": actions.AlterTopic,
+        "delete-topic": actions.DeleteTopic,
+        "send-record": actions.SendRecord,
+        "reset-offsets": actions.ResetOffsets,
+        "delete-group": actions.DeleteGroup,
+    },
+    problems=find_problems,
+)

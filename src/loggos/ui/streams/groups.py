@@ -1,0 +1,53 @@
+"""The list of consumer groups, and a group's members, lag and rebalances."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from loggos.ui.area import View
+from loggos.ui.history import Plot, read_charts
+from loggos.ui.request import Request
+from loggos.ui.streams.group_reads import positions_of, read_group, read_groups, total_lag
+from loggos.ui.streams.times import parse_time
+from loggos.ui.streams.topic_reads import LIST_AGE_S, may_describe_cluster, read_reasons
+from loggos.ui.streams.topics import is_searched
+
+_REBALANCE: Final = re.compile(r"(\S+ \S+) generation (\d+): (.*)", re.DOTALL)  # a line of streams/diagnostics.py
+
+
+class Rebalance(NamedTuple):
+    """When and why a generation began."""
+
+    wall_ms: float
+    generation: int
+    reason: str
+
+
+def list_groups(request: Request) -> View:
+    """List the groups with their topics and lag."""
+    groups = request.read("Groups", read_groups, age_s=LIST_AGE_S)
+    page = request.paged([each for each in groups if is_searched(request, each.name)])
+    variables = {"topic": None, "groups": page, "positions": positions_of(request, page.rows), "lag": total_lag}
+    return View("streams/groups.html", "Consumer groups", variables)
+
+
+def show_group(request: Request) -> View:
+    """Show one group."""
+    group = request.read("Group", read_group, request.text("name"))
+    positions = [each for each in group.positions if is_searched(request, f"{each.topic}/{each.partition}")]
+    variables = {
+        "group": group,
+        "lag": total_lag(group.positions),
+        "positions": request.paged(positions),
+        "members": request.paged(group.members, "members"),
+        "rebalances": request.paged(_rebalances(request, group.name), "rebalances") if may_describe_cluster(request) else None,
+        "charts": read_charts(request, "group", [group.name], [Plot("Lag", {"lag": "records"})]),
+    }
+    return View("streams/group.html", group.name, variables)
+
+
+def _rebalances(request: Request, name: str) -> list[Rebalance]:
+    lines = request.read_optional("Rebalances", read_reasons, "group", name, age_s=LIST_AGE_S) or []
+    matches = [_REBALANCE.fullmatch(line) for line in reversed(lines)]
+    return [Rebalance(parse_time(each[1]).timestamp() * 1000, int(each[2]), each[3]) for each in matches if each]

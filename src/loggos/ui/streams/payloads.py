@@ -1,0 +1,68 @@
+"""Turns the bytes of a key, value or header into text of a bounded size."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from typing import Final, NamedTuple
+
+import msgspec
+
+VALUE_BYTES_MAX: Final = 16 << 10  # keeps a page of 50 records near 1 MB
+SHORT_BYTES_MAX: Final = 512  # of a key, a header, and anything binary, whose dump is five times as long
+PREVIEW_CHARS: Final = 160  # more than fits on a line
+INDENTED_CHARS_MAX: Final = 4 * VALUE_BYTES_MAX  # indentation grows with the square of the depth
+_DUMP_WIDTH: Final = 16
+_CONTROL: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")  # not ESC, which coloured log lines have
+
+
+class Rendered(NamedTuple):
+    """A payload as one line and in full. `kind` is "JSON", "text" or "binary"."""
+
+    kind: str
+    preview: str
+    text: str
+    shown_bytes: int
+
+
+class Payload(NamedTuple):
+    """The first bytes of a field, and its whole size."""
+
+    head: bytes
+    size: int
+
+    def render(self) -> Rendered:
+        """Return the field as indented JSON, as text, or else in hexadecimal."""
+        is_whole = len(self.head) == self.size
+        try:
+            text = codecs.getincrementaldecoder("utf-8")().decode(self.head, final=is_whole)
+        except UnicodeDecodeError:
+            text = None
+        if text is None or _CONTROL.search(text):
+            shown = self.head[:SHORT_BYTES_MAX]
+            return Rendered("binary", shown.hex(" ")[:PREVIEW_CHARS], _hex_dump(shown), len(shown))
+        indented = _indent_json(text) if is_whole else ""
+        return Rendered("JSON" if indented else "text", text[:PREVIEW_CHARS], indented or text, len(self.head))
+
+
+def cut(data: bytes | None, size_max: int = SHORT_BYTES_MAX) -> Payload | None:
+    """Return what a page shows of a field, or None if it is null."""
+    return None if data is None else Payload(data[:size_max], len(data))
+
+
+def _indent_json(text: str) -> str:
+    """Return indented JSON, or "" for other text. Only white space changes, so numbers and repeated keys stay exact."""
+    try:
+        indented = msgspec.json.format(text)
+    except (msgspec.DecodeError, RecursionError):
+        return ""
+    return indented if len(indented) <= INDENTED_CHARS_MAX else text
+
+
+def _hex_dump(data: bytes) -> str:
+    lines = []
+    for start in range(0, len(data), _DUMP_WIDTH):
+        row = data[start : start + _DUMP_WIDTH]
+        letters = re.sub(b"[^ -~]", b".", row).decode()
+        lines.append(f"{start:04x}  {row.hex(' '):{3 * _DUMP_WIDTH}} {letters}")
+    return "\n".join(lines)

@@ -1,0 +1,177 @@
+"""Finds one page of records in several partitions, forwards or backwards, with bounded work.
+
+Each partition is read in the order of its offsets, and the partitions are merged by timestamp. A scan returns the offsets that it
+has not covered, so the next page neither repeats nor skips a record, whatever the timestamps are.
+
+Kafka can fetch only forwards. To go backwards, a reader fetches from a guessed distance before its position. It halves the
+distance until the response reaches that position, and doubles it afterwards, so it crosses the gaps of compaction quickly.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final, NamedTuple
+
+from loggos.streams.log.batch_header import CODECS, BatchHeader, CorruptRecordsError
+from loggos.streams.log.record_codec import BatchRecord, records_in, value_and_headers
+from loggos.ui.request import PAGE_ROWS
+from loggos.ui.streams.fetching import EXPANDED_BYTES_MAX, Batch
+from loggos.ui.streams.payloads import VALUE_BYTES_MAX, Payload, cut
+
+SCAN_BYTES_MAX: Final = 64 << 20  # fetched and decompressed for one page, so that a filter cannot occupy a broker
+BATCH_COST_BYTES: Final = 1024  # tiny batches and records take time out of proportion to their size
+RECORD_COST_BYTES: Final = 128
+HEADERS_MAX: Final = 32  # together they are then about as large as a value
+
+
+class Record(NamedTuple):
+    """What a page shows of a record. With an `error`, it stands for all `offsets` of a batch that cannot be decoded."""
+
+    partition: int
+    offsets: range
+    time_ms: int
+    key: Payload | None = None
+    value: Payload | None = None
+    headers: tuple[tuple[Payload | None, Payload | None], ...] = ()
+    header_count: int = 0
+    compression: str = ""
+    error: str = ""
+
+
+class Found(NamedTuple):
+    """Records in the order of the scan, and each partition's offsets that are left."""
+
+    records: list[Record]
+    left: dict[int, range]
+
+
+@dataclass(slots=True)
+class _Reader:
+    partition: int
+    unread: range  # the offsets that are not decoded yet
+    fetched: deque[Batch]
+    matches: deque[Record]
+    time_ms: int | None = None  # of the batch that was decoded last
+    distance: int = PAGE_ROWS
+
+
+class Scan:
+    """One search for records that contain `text`, ignoring the case of ASCII letters. `fetch` takes a partition and an offset."""
+
+    def __init__(
+        self, fetch: Callable[[int, int], list[Batch]], text: str, *, is_backward: bool, budget_bytes: int = SCAN_BYTES_MAX
+    ) -> None:
+        self._fetch = fetch
+        self._needle = text.encode().lower()
+        self._is_backward = is_backward
+        self._budget_bytes = budget_bytes
+
+    def run(self, ranges: Mapping[int, range]) -> Found:
+        """Return up to PAGE_ROWS records in `ranges`. Each partition gets one step beyond the budget, so every scan advances."""
+        readers = [_Reader(partition, offsets, deque(), deque()) for partition, offsets in ranges.items()]
+        for reader in readers:
+            if reader.unread:
+                self._step(reader)
+        records: list[Record] = []
+        while len(records) < PAGE_ROWS and (active := [each for each in readers if each.matches or each.unread]):
+            reader = min(active, key=self._rank)
+            if reader.matches:
+                records.append(reader.matches.popleft())
+            elif self._budget_bytes > 0:
+                self._budget_bytes -= len(active) * RECORD_COST_BYTES  # for ranking them
+                self._step(reader)
+            else:
+                break
+        return Found(records, {each.partition: self._left(each) for each in readers})
+
+    def _rank(self, reader: _Reader) -> float:
+        time_ms = reader.matches[0].time_ms if reader.matches else reader.time_ms
+        if time_ms is None:
+            return -math.inf
+        return -time_ms if self._is_backward else time_ms
+
+    def _left(self, reader: _Reader) -> range:
+        if not reader.matches:
+            return reader.unread
+        offsets = reader.matches[0].offsets
+        return range(reader.unread.start, offsets.stop) if self._is_backward else range(offsets.start, reader.unread.stop)
+
+    def _step(self, reader: _Reader) -> None:
+        """Decode a partition's next batch, or skip offsets that have none."""
+        if not reader.fetched:
+            (self._fetch_backward if self._is_backward else self._fetch_forward)(reader)
+        if not reader.fetched:
+            return
+        batch = reader.fetched.popleft()
+        unread = reader.unread
+        offsets = range(max(batch.header.base, unread.start), min(batch.header.end, unread.stop))
+        reader.unread = range(unread.start, offsets.start) if self._is_backward else range(offsets.stop, unread.stop)
+        if batch.is_hidden:
+            return
+        reader.time_ms = batch.header.first_ms if self._is_backward else batch.header.last_ms
+        try:
+            reader.matches.extend(self._decode(reader.partition, batch, offsets))
+        except CorruptRecordsError as error:
+            self._budget_bytes -= EXPANDED_BYTES_MAX if batch.header.codec else 0
+            reader.matches.append(Record(reader.partition, offsets, batch.header.last_ms, error=str(error)))
+
+    def _fetch_at(self, reader: _Reader, offset: int) -> list[Batch]:
+        batches = self._fetch(reader.partition, offset)
+        self._budget_bytes -= sum(each.header.size + BATCH_COST_BYTES for each in batches)
+        return [each for each in batches if each.header.end > offset]
+
+    def _fetch_forward(self, reader: _Reader) -> None:
+        stop = reader.unread.stop
+        reader.fetched.extend(each for each in self._fetch_at(reader, reader.unread.start) if each.header.base < stop)
+        if not reader.fetched:
+            reader.unread = range(stop, stop)
+
+    def _fetch_backward(self, reader: _Reader) -> None:
+        stop = reader.unread.stop
+        start = max(stop - reader.distance, reader.unread.start)
+        while (batches := self._fetch_at(reader, start)) and batches[-1].header.end < stop:
+            start = max(batches[-1].header.end, (start + stop) // 2)
+        reader.distance = 2 * (stop - start)
+        reader.fetched.extendleft(each for each in batches if each.header.base < stop)
+        if not reader.fetched:
+            reader.unread = range(reader.unread.start, start)
+
+    def _decode(self, partition: int, batch: Batch, offsets: range) -> list[Record]:
+        """Return a batch's nearest matches: one more than a page, so that the last one marks where the next page begins."""
+        body = batch.expand()
+        self._budget_bytes -= len(body) if batch.header.codec else 0
+        if self._needle and self._needle not in bytes(body).lower():
+            return []
+        self._budget_bytes -= max(batch.header.records, 0) * RECORD_COST_BYTES
+        base = batch.header.base
+        matches = (each for each in records_in(body, batch.header) if base + each.offset in offsets and self._is_match(each))
+        nearest = reversed(deque(matches, PAGE_ROWS + 1)) if self._is_backward else islice(matches, PAGE_ROWS + 1)
+        return [_record(partition, batch.header, each) for each in nearest]
+
+    def _is_match(self, record: BatchRecord) -> bool:
+        if not self._needle:
+            return True
+        if self._needle not in bytes(record.whole).lower():
+            return False
+        value, headers = value_and_headers(record)
+        fields = [record.key, value, *(part for header in headers for part in header)]
+        return any(self._needle in field.lower() for field in fields if field)
+
+
+def _record(partition: int, batch: BatchHeader, record: BatchRecord) -> Record:
+    value, headers = value_and_headers(record)
+    offset = batch.base + record.offset
+    return Record(
+        partition,
+        range(offset, offset + 1),
+        batch.last_ms if batch.has_log_time else batch.first_ms + record.time,
+        cut(record.key),
+        cut(value, VALUE_BYTES_MAX),
+        tuple((cut(name), cut(content)) for name, content in headers[:HEADERS_MAX]),
+        len(headers),
+        CODECS[batch.codec],
+    )

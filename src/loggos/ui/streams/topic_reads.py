@@ -1,0 +1,201 @@
+"""Reads topics from the brokers. A page asks only for what the user's rights allow, because every denial is audited."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote
+
+from loggos.client import kafka_admin
+from loggos.protocols.kafka.client import Kafka, raise_for_error
+from loggos.protocols.kafka.errors import Code
+from loggos.security.grants import Operation, ResourceType
+from loggos.ui.clients import Clients
+from loggos.ui.failures import EXPECTED_ERRORS, NotFoundError
+from loggos.ui.request import AGE_S, Request
+
+LIST_AGE_S: Final = 14.0  # for the numbers in a list, which take several requests to every broker
+SLOW_AGE_S: Final = 59.0  # for rights and settings
+LISTED_PARTITIONS_PER_S: Final = 100  # a broker's work for the list of all topics grows with their partitions
+LISTING_AGE_S_MAX: Final = 120.0
+_ANY: Final = 1  # in an ACL filter
+_MATCH: Final = 2  # the pattern type that finds literal, prefixed and wildcard ACLs
+_PREFIXED: Final = 4
+_ALLOW: Final = 3
+PartitionKey = tuple[str, int]
+
+
+class Partition(NamedTuple):
+    """A partition's replicas, by node id. `leader` is negative if there is none."""
+
+    topic: str
+    number: int
+    leader: int
+    replicas: tuple[int, ...]
+    in_sync: tuple[int, ...]
+    down: tuple[int, ...]
+
+    @property
+    def key(self) -> PartitionKey:
+        """The topic's name and the partition's number."""
+        return self.topic, self.number
+
+    @property
+    def state(self) -> str:
+        """One of "offline", "under-replicated" and "healthy"."""
+        if self.leader < 0:
+            return "offline"
+        return "under-replicated" if len(self.in_sync) < len(self.replicas) else "healthy"
+
+
+class Topic(NamedTuple):
+    """A topic with its partitions in order. `operations` has a bit for each operation that the user may perform (KIP-430)."""
+
+    name: str
+    id: bytes
+    partitions: tuple[Partition, ...]
+    operations: int
+
+    def partitions_in(self, state: str) -> list[Partition]:
+        """Return the partitions that are in a state."""
+        return [each for each in self.partitions if each.state == state]
+
+    def require(self, operation: Operation) -> None:
+        """Raise PermissionError if the brokers would deny an operation."""
+        if not self.operations >> operation & 1:
+            raise PermissionError(f"you lack the right `{operation.name.lower()}` on this topic: ask for `loggos grant`")
+
+
+class Acl(NamedTuple):
+    """One entry that applies to a topic."""
+
+    principal: str
+    operation: str
+    is_allowed: bool
+    pattern: str
+    host: str
+
+
+def _topic(entry: Any) -> Topic:
+    partitions = []
+    for each in entry.partitions:
+        nodes = (tuple(each.replica_nodes), tuple(each.isr_nodes), tuple(each.offline_replicas))
+        partitions.append(Partition(entry.name, each.partition_index, each.leader_id, *nodes))
+    return Topic(entry.name, bytes(entry.topic_id), tuple(sorted(partitions)), entry.topic_authorized_operations)
+
+
+def describe_topics(kafka: Kafka, names: Iterable[str] | None) -> list[Topic]:
+    """Return those of the named topics, or of all, that exist and that the user may see."""
+    wanted = None if names is None else [{"name": name} for name in names]
+    entries = kafka.any().ask("Metadata", {"topics": wanted, "allow_auto_topic_creation": False}).topics
+    return sorted(_topic(each) for each in entries if not each.error_code)
+
+
+def read_topics(clients: Clients) -> list[Topic]:
+    """Return all topics that the user may see."""
+    with clients.kafka() as kafka:
+        return describe_topics(kafka, None)
+
+
+def all_topics(request: Request) -> list[Topic]:
+    """Return all topics. The longer the last list was, the less often it is read again."""
+    partitions = 0
+    with suppress(*EXPECTED_ERRORS):  # the read below retries or reports the failure
+        partitions = sum(len(each.partitions) for each in request.read("Topics", read_topics, age_s=LISTING_AGE_S_MAX))
+    request.gaps.pop("Topics", None)
+    return request.read("Topics", read_topics, age_s=AGE_S + partitions / LISTED_PARTITIONS_PER_S)
+
+
+def read_topic(clients: Clients, name: str) -> Topic:
+    """Return one topic with the user's rights on it. Raises NotFoundError."""
+    message = {"topics": [{"name": name}], "allow_auto_topic_creation": False, "include_topic_authorized_operations": True}
+    with clients.kafka() as kafka:
+        (entry,) = kafka.any().ask("Metadata", message).topics
+    if entry.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):
+        raise NotFoundError(f"there is no topic {name}: choose one under Topics")
+    raise_for_error(entry.error_code, f"topic {name}")
+    return _topic(entry)
+
+
+def offset_ranges(kafka: Kafka, partitions: Sequence[Partition], *, is_committed: bool = False) -> dict[PartitionKey, range]:
+    """Return the offsets that each partition holds. A partition without a leader is left out."""
+    leaders = {each.key: each.leader for each in partitions}
+    starts = kafka_admin.offsets_from_leaders(kafka, leaders, kafka_admin.EARLIEST)
+    ends = kafka_admin.offsets_from_leaders(kafka, leaders, kafka_admin.LATEST, is_committed=is_committed)
+    return {key: range(start, max(start, ends[key])) for key, start in starts.items() if key in ends}
+
+
+def read_ranges(clients: Clients, partitions: tuple[Partition, ...]) -> dict[PartitionKey, range]:
+    """Return the offsets that each partition holds, up to its high watermark."""
+    with clients.kafka() as kafka:
+        return offset_ranges(kafka, partitions)
+
+
+def read_sizes(clients: Clients, partitions: tuple[Partition, ...]) -> dict[PartitionKey, int]:
+    """Return the bytes in the leader's replica of each partition."""
+    sizes = {}
+    with clients.kafka() as kafka:
+        for leader in {each.leader for each in partitions if each.leader >= 0}:
+            wanted = [{"topic": each.topic, "partitions": [each.number]} for each in partitions if each.leader == leader]
+            response = kafka.broker(leader).ask("DescribeLogDirs", {"topics": wanted})
+            raise_for_error(response.error_code, f"cannot read the sizes on node {leader}")
+            for topic in (topic for directory in response.results for topic in directory.topics):
+                sizes.update({(topic.name, each.partition_index): each.partition_size for each in topic.partitions})
+    return sizes
+
+
+def read_settings(clients: Clients, name: str) -> list[tuple[Any, bool]]:
+    """Return a topic's entries in DescribeConfigs, each with whether the topic sets it. Those that it sets come first."""
+    with clients.kafka() as kafka:
+        entries = [(each, each.config_source == kafka_admin.SET_BY_TOPIC) for each in kafka_admin.topic_configs(kafka, name)]
+    return sorted(entries, key=lambda entry: (not entry[1], entry[0].name))
+
+
+def read_acls(clients: Clients, name: str) -> list[Acl]:
+    """Return the ACLs that apply to a topic."""
+    message = {"resource_type_filter": ResourceType.TOPIC, "resource_name_filter": name, "pattern_type_filter": _MATCH}
+    anything = {"principal_filter": None, "host_filter": None, "operation": _ANY, "permission_type": _ANY}
+    with clients.kafka() as kafka:
+        response = kafka.any().ask("DescribeAcls", {**message, **anything})
+    raise_for_error(response.error_code, f"cannot read the ACLs of {name}", response.error_message)
+    acls = []
+    for resource in response.resources:
+        pattern = resource.resource_name + ("*" if resource.pattern_type == _PREFIXED else "")
+        for each in resource.acls:
+            acls.append(Acl(each.principal, Operation(each.operation).name, each.permission_type == _ALLOW, pattern, each.host))
+    return sorted(acls)
+
+
+def _read_cluster_operations(clients: Clients) -> int:
+    with clients.kafka() as kafka:
+        response = kafka.any().ask("DescribeCluster", {"include_cluster_authorized_operations": True})
+    return int(response.cluster_authorized_operations)
+
+
+def may_describe_cluster(request: Request) -> bool:
+    """Return whether the user may read sizes, ACLs and the nodes' explanations."""
+    if request.clients.profile is None:
+        return True
+    operations = request.read_optional("Your rights", _read_cluster_operations, age_s=SLOW_AGE_S) or 0
+    return bool(operations >> Operation.DESCRIBE & 1)
+
+
+def read_reasons(clients: Clients, *subject: str) -> list[str]:
+    """Return a node's explanation of ("group", name) or ("topic", name, partition)."""
+    return list(clients.node_page("/why/" + "/".join(quote(word, "") for word in subject))["why"])
+
+
+def explain_partition(request: Request, partition: Partition) -> list[str]:
+    """Return why a partition is in its state: a node's explanation, or else what Kafka's metadata shows."""
+    if may_describe_cluster(request):
+        reasons = request.read_optional("Reasons", read_reasons, "topic", partition.topic, str(partition.number))
+        if reasons:
+            return reasons
+    return replica_faults(partition) or [f"the partition is {partition.state}"]
+
+
+def replica_faults(partition: Partition) -> list[str]:
+    """Return a line for each replica that is down or not in sync."""
+    behind = [node for node in partition.replicas if node not in partition.in_sync + partition.down]
+    return [f"node {node} is down" for node in partition.down] + [f"node {node} has not caught up" for node in behind]
