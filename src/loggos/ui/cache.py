@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from loggos.ui.failures import Failure, classify, describe
 
 ENTRIES_MAX: Final = 200  # a few reads for each of the pages that were opened last
+RETRY_S: Final = 4.0  # a read without a response is repeated at the next refresh, however long its result would be kept
 PATIENCE_S: Final = 3.0  # how long a read may take before an older result is shown instead
 
 
@@ -67,6 +68,9 @@ class ReadCache:
     def _entry(self, key: Hashable, load: Callable[[], Any], age_s_max: float) -> _Entry:
         with self._lock:
             entry = self._entries.pop(key, None)
+            error = entry.attempt.exception() if entry and entry.attempt.done() else None
+            if error and classify(error) is Failure.UNAVAILABLE:
+                age_s_max = min(age_s_max, RETRY_S)
             if entry is None or entry.is_outdated or (entry.attempt.done() and self._clock() - entry.started_s >= age_s_max):
                 attempt = self._threads.submit(lambda: Reading(load(), time.time()))
                 entry = _Entry(attempt, self._clock(), _last_reading(entry) if entry else None)
