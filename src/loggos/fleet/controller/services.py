@@ -33,8 +33,8 @@ class Replicas:
         self._current = {revision.number: revision.stands_for(current) for revision in revisions}
         stable = step.machine.revisions.get((step.workload.name, step.workload.stable))
         self._proven = {revision.number: stable is not None and revision.stands_for(stable) for revision in revisions}
-        is_restoring = step.workload.revision == step.workload.stable
-        self._is_reverting = is_restoring and any(self.is_outdated(task) and step.is_serving(task) for task in step.tasks)
+        self._is_restoring = stable is not None and stable.stands_for(current)
+        self._is_reverting = self._is_restoring and any(self.is_outdated(task) and step.is_serving(task) for task in step.tasks)
         self.good: list[Task] = []
         self.old: list[Task] = []  # in the order in which they should end
         self.useless: list[Task] = []  # old ones that serve nobody, so that nothing has to replace them first
@@ -52,11 +52,19 @@ class Replicas:
         """Return whether an open task has to be replaced by one of the current revision."""
         return not self._current[task.revision]
 
+    def is_blameless(self, task: Task) -> bool:
+        """Return whether a replica says nothing about a user's rollout, so that it must not mark a proven revision as failed."""
+        return self._step.workload.rollout is RolloutState.ROLLING and self._is_kept(task)
+
+    def _is_kept(self, task: Task) -> bool:
+        """Return whether a replica has run since before a rollout that brings nothing but the stable revision."""
+        return self._is_restoring and task.state is TaskState.RUNNING and task.token < self._step.workload.rollout_index
+
     def _blocks_revert(self, task: Task) -> bool:
         """A revert waits until the restored replicas are ready, but nothing would restart one from before it that hangs."""
         step = self._step
-        is_kept = self._is_reverting and task.state is TaskState.RUNNING and task.token < step.workload.rollout_index
-        return is_kept and not task.is_ready and step.has_passed(task.unready_ms + step.spec.timing.start_ms)
+        is_awaited = self._is_reverting and self._is_kept(task) and not task.is_ready
+        return is_awaited and step.has_passed(task.unready_ms + step.spec.timing.start_ms)
 
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept: it may recover, and the rollout may fail.
@@ -236,7 +244,8 @@ class ServicePlanner:
         # If another workload has taken the room that was made last, making more could take the whole service down.
         placed = max(step.workload.rollout_index, *(task.token for task in replicas.good))
         tasks = step.machine.tasks_of(step.workload.name)
-        if step.fits(step.spec, nodes) or any(task.term > placed and task.stop_reason.endswith(_FOR_ROOM) for task in tasks):
+        vacated = (task.node for task in tasks if task.term > placed and task.stop_reason.endswith(_FOR_ROOM))
+        if step.fits(step.spec, nodes) or not all(map(step.is_node_lost, vacated)):
             return
         for task in old:
             if task.doubted_ms and not task.is_orphaned and step.machine.nodes[task.node].is_live:
@@ -271,16 +280,29 @@ class ServicePlanner:
         return bool(step.commands) or not all(map(step.machine.is_unattended, outdated))
 
     def is_rolled_out(self, step: Step, replicas: Replicas) -> bool:
-        """Return whether all wanted replicas are ready, and no other revision is left on a live node."""
+        """Return whether all wanted replicas are ready or excused, and no other revision is left on a live node."""
         if self.is_replacing(step, replicas):
             return False
-        ready = [task for task in (*replicas.good, *replicas.old) if step.is_serving(task)]
+        active = (*replicas.good, *replicas.old)
+        ready = [task for task in active if step.is_serving(task)]
+        excused = [task for task in active if self.is_excused(step, replicas, task, len(ready))]
         if step.spec.is_on_every_node:
-            return {task.node for task in ready} >= {node.node for node in step.open_nodes(step.spec)}
+            covered = {task.node or task.wanted_node for task in (*ready, *excused)}
+            return covered >= {node.node for node in step.open_nodes(step.spec)}
+        return len(ready) + len(excused) >= step.workload.replicas
+
+    def is_excused(self, step: Step, replicas: Replicas, task: Task, ready_count: int) -> bool:
+        """Return whether a rollout ends without this replica, which lacks room, or is a kept one that is unready.
+
+        Until a rollout ends, its revision is not the stable one, and the next failure would restore the one before it.
+        """
+        if task.state is not TaskState.PENDING:
+            return replicas.is_blameless(task) and not task.is_ready
+        if not task.reason or not ready_count:
+            return False
         # The autoscaler waits for the rollout, so the rollout must not wait for room for the replicas that it has added.
-        may_lack = step.spec.autoscale is not None and len(ready) >= max(step.spec.autoscale.replicas_min, 1)
-        waiting = sum(may_lack and task.state is TaskState.PENDING and bool(task.reason) for task in replicas.good)
-        return len(ready) + waiting >= step.workload.replicas
+        may_lack = step.spec.autoscale is not None and ready_count >= step.spec.autoscale.replicas_min
+        return may_lack or step.has_passed(task.since_ms + step.spec.timing.start_ms)
 
     def rollout_failure(self, step: Step, replicas: Replicas) -> str:
         """Return why the current revision will not get ready, or "" while there is hope."""
@@ -296,12 +318,13 @@ class ServicePlanner:
         # A replica that waits for room fails the rollout only if going back would help.
         attended = [task for task in replicas.old if not step.machine.is_unattended(task)]
         is_blocking = any(map(replicas.is_outdated, attended)) or not any(task.is_ready for task in replicas.good)
-        may_time_out = is_blocking and replicas.is_settled and workload.stable not in (0, workload.revision)
+        has_deadline = workload.stable not in (0, workload.revision) or workload.rollout is RolloutState.REVERTING
+        may_time_out = is_blocking and replicas.is_settled and has_deadline
         started = [task for task in replicas.good if task.state is TaskState.RUNNING]  # no room is made while one is built
         progress_ms = max((task.since_ms for task in (*ended, *started)), default=0)
         for task in replicas.good:
             if task.state is not TaskState.PENDING:
-                if failure := self.start_failure(step, task):
+                if not replicas.is_blameless(task) and (failure := self.start_failure(step, task)):
                     return f"task {task.id} {failure}"
             elif may_time_out and step.has_passed(max(task.since_ms, progress_ms) + step.spec.timing.start_ms):
                 return f"task {task.id} was not placed: {task.reason or 'no node has room for it'}"

@@ -54,6 +54,11 @@ class Step:
         node = self.machine.nodes.get(task.node)
         return node is not None and node.is_draining
 
+    def is_node_lost(self, number: int) -> bool:
+        """Return whether a node was removed, or has been silent for so long that this workload's replicas would leave it."""
+        node = self.machine.nodes.get(number)
+        return node is None or (not node.is_live and self.has_passed(node.down_ms + self.spec.timing.replace_ms))
+
     def stray_task(self) -> Task | None:
         """Return a task from before the workload became exclusive that may still run on a silent node, as it has no lease."""
         machine = self.machine
