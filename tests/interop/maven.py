@@ -26,6 +26,7 @@ KAFKA = (
     "org.apache.logging.log4j:log4j-slf4j-impl:2.25.5",  # for its logs
 )
 HADOOP = ("org.apache.hadoop:hadoop-client:3.5.0", "org.apache.hadoop:hadoop-hdfs:3.5.0")
+ICEBERG = ("org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.11.0",)  # fetched only where Spark is installed
 FETCH_DEADLINE_S = 90  # less than a test may take
 PROJECT = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 <modelVersion>4.0.0</modelVersion><groupId>loggos</groupId><artifactId>tests</artifactId><version>1</version>

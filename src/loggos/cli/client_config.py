@@ -222,11 +222,15 @@ def _fsspec(target: Target) -> str:
 
 
 def _hadoop(target: Target) -> str:
+    from loggos.cli.status import node_configuration
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.files.hadoop_credentials import write_hadoop_credentials
+    from loggos.client.tables.reader_settings import nameservice_of
 
     target.addresses("webhdfs")
-    written = write_hadoop_credentials(LoggosFileSystem(target.zookeeper, profile=target.profile), target.directory)
+    names = (node_configuration(address, _TIMEOUT_S).get("cell") for address in target.profile.cluster)
+    files = LoggosFileSystem(target.zookeeper, profile=target.profile)
+    written = write_hadoop_credentials(files, target.directory, nameservice=nameservice_of(next(filter(None, names), "")))
     for address in written.addresses:
         host = split_address(address)[0]
         with suppress(OSError, ValueError):  # Hadoop does not look up a host name

@@ -34,8 +34,12 @@ class HadoopCredentials(NamedTuple):
     expires_ms: int
 
 
-def write_hadoop_credentials(fs: LoggosFileSystem, directory: Path, lifetime_s: int = LIFETIME_S) -> HadoopCredentials:
+def write_hadoop_credentials(
+    fs: LoggosFileSystem, directory: Path, lifetime_s: int = LIFETIME_S, nameservice: str = ""
+) -> HadoopCredentials:
     """Get a delegation token for the user of `fs`, and write it, a truststore and an ssl-client.xml into the directory.
+
+    The token is valid for each node's address, and for the logical host `nameservice`, which the locations of tables have.
 
     Raises ClientError if `fs` has no profile, ConfigError if a file cannot be written, or the error of the request.
     """
@@ -47,8 +51,11 @@ def write_hadoop_credentials(fs: LoggosFileSystem, directory: Path, lifetime_s: 
     addresses = tuple(node["webhdfs"] for node in fs.api.get("GETNODES") if node["webhdfs"])
     paths = [directory.absolute() / name for name in ("loggos.token", "truststore.p12", "ssl-client.xml")]
     written = HadoopCredentials(paths[0], paths[1], paths[2], addresses, token.expires_ms)
+    services = [name for address in addresses for name in _services(address)]
+    if nameservice:
+        services.append(f"ha-swebhdfs:{nameservice}")
     try:
-        write_private(written.token_file, token_file(token, [name for address in addresses for name in _services(address)]))
+        write_private(written.token_file, token_file(token, services))
         write_private(written.truststore, truststore(fs.profile.ca))
         write_private(written.ssl_client_xml, _ssl_client_xml(written.truststore).encode())
     except OSError as error:

@@ -8,4 +8,5 @@ store, data_files       commits with their manifests, and Parquet files
 catalog, file_io        pyiceberg's access to the tables
 snapshots               the schema and the data files of a snapshot, for a query engine
 pointers, summary       which tables exist and what they hold; these need neither pyiceberg nor pyarrow
+lag, reader_settings    how far a table is behind its topic, and how other engines connect; nor do these
 """

@@ -26,8 +26,9 @@ from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
 
 from loggos.client.cluster import DEFAULT_HOSTS, Cluster, connect
 from loggos.client.errors import OutcomeUnknown, VersionChanged
-from loggos.client.tables.file_io import CLUSTER_PROPERTY, PROFILE_PROPERTY, TableFileIO
+from loggos.client.tables.file_io import TableFileIO
 from loggos.client.tables.pointers import NAMESPACE, Pointer, Pointers, TableError, TableNotFound, check_name
+from loggos.client.tables.reader_settings import CLUSTER_PROPERTY, PROFILE_PROPERTY
 
 Identifier = str | tuple[str, ...]
 NO_RETRIES: Final = {"commit.retry.num-retries": "0"}  # rule S3

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import io
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 from pyiceberg.io import FileIO, InputFile, OutputFile
 
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.client.tables.pointers import path_of
-
-FILE_IO: Final = "loggos.client.tables.file_io.TableFileIO"  # the value for pyiceberg's property py-io-impl
-CLUSTER_PROPERTY: Final = "loggos.cluster"
-PROFILE_PROPERTY: Final = "loggos.profile"
+from loggos.client.tables.reader_settings import CLUSTER_PROPERTY, PROFILE_PROPERTY
 
 
 class TableFileIO(FileIO):

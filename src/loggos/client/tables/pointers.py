@@ -25,9 +25,11 @@ from loggos.client.connection.driver import ThreadDriver, run_sync
 from loggos.client.connection.retry import with_retry
 from loggos.client.connection.server_errors import explain_error
 from loggos.client.errors import Refused, VersionChanged, combined_error
+from loggos.client.tables.reader_settings import nameservice_of
 
 if TYPE_CHECKING:
     from loggos.client.cluster import Cluster
+    from loggos.client.files.filesystem import LoggosFileSystem
 
 ROOT: Final = "/loggos/tables"
 FILES_ROOT: Final = "/tables"
@@ -80,13 +82,14 @@ def path_of(location: str) -> str:
 
 
 class Pointers:
-    """Reads and changes the pointers of a cluster's tables.
+    """Reads and changes the pointers of a cluster's tables. Their files are accessed through `files`, or else `cluster.fs`.
 
     Every method raises ConnectError if no server responds, and Refused if the user lacks the right. A change raises
     VersionChanged if another client's came first, and OutcomeUnknown if its reply is lost.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, files: LoggosFileSystem | None = None) -> None:
+        self._files = files
         self._cluster = cluster
         self._kazoo = cluster.kazoo
         self._driver = ThreadDriver(cluster._session)
@@ -121,7 +124,7 @@ class Pointers:
     def metadata(self, pointer: Pointer) -> dict[str, Any]:
         """Return the Iceberg table metadata that the pointer names, as parsed JSON. Raises OSError or TableError."""
         try:
-            metadata = json.loads(self._cluster.fs.cat_file(path_of(pointer.location)))
+            metadata = json.loads((self._files or self._cluster.fs).cat_file(path_of(pointer.location)))
         except ValueError:
             metadata = None
         if not isinstance(metadata, dict):
@@ -130,8 +133,7 @@ class Pointers:
 
     def warehouse(self) -> str:
         """Return the location below which new tables are stored. Its host is the cluster's name, as a Hadoop nameservice."""
-        name = re.sub(r"[^A-Za-z0-9]+", "-", self._driver.session.cluster_name()).strip("-")
-        return f"webhdfs://{name or 'loggos'}{FILES_ROOT}"
+        return f"webhdfs://{nameservice_of(self._driver.session.cluster_name())}{FILES_ROOT}"
 
     def create(self, name: str, location: str) -> Pointer:
         """Create the pointer of a new table."""
@@ -163,7 +165,7 @@ class Pointers:
     def purge(self, pointer: Pointer) -> None:
         """Delete a table's pointer, provided that it is still current, and then all files of the table."""
         parent = f"{FILES_ROOT}/{pointer.name}"
-        files = self._cluster.fs
+        files = self._files or self._cluster.fs
         # Listed before the pointer goes, so that the directory of a new table with this name is not among them.
         directories = files.ls(parent) if files.exists(parent) else []
         self.delete(pointer)

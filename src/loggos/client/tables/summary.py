@@ -23,9 +23,10 @@ def type_name(iceberg_type: str | Mapping[str, Any], doc: str | None) -> str:
 
 def describe(pointers: Pointers, pointer: Pointer) -> dict[str, Any]:
     """Return what `loggos table show --json` prints. Raises OSError or TableError if the metadata cannot be read."""
+    metadata = pointers.metadata(pointer)
     try:
-        return _describe(pointer, pointers.metadata(pointer))
-    except (LookupError, TypeError) as error:
+        return _describe(pointer, metadata)
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
         raise TableError(f"the metadata of table {pointer.name} is damaged ({error!r}): restore {pointer.location}") from None
 
 
@@ -38,6 +39,7 @@ def _describe(pointer: Pointer, metadata: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "table": pointer.name,
         "topic": topic,
+        "topic_id": progress.topic_id,
         "group": GROUP_PREFIX + pointer.name if topic else None,
         **_totals(snapshots.get(metadata.get("current-snapshot-id"), {})),
         "errors": progress.errors,

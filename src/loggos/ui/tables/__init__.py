@@ -1,1 +1,1 @@
-"""The console's tables pages."""
+"""The pages about Iceberg tables, and about how far they have copied their topics."""

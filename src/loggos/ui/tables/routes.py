@@ -1,5 +1,7 @@
-"""Lists the pages and actions of this area."""
+"""Lists the pages of this area."""
 
 from loggos.ui.area import Area
+from loggos.ui.tables.pages import list_tables, show_table
+from loggos.ui.tables.problems import find_problems
 
-AREA = Area()
+AREA = Area(pages={"/tables": list_tables, "/tables/show": show_table}, problems=find_problems)

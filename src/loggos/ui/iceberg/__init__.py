@@ -1,0 +1,1 @@
+"""A read-only Apache Iceberg REST catalog, by Iceberg's rest-catalog-open-api.yaml. It needs neither pyiceberg nor pyarrow."""
