@@ -10,7 +10,9 @@ from loggos.client.streams.arrow_batches import SCHEMA, OffsetRange
 from loggos.client.tables.catalog import LoggosCatalog
 from loggos.client.tables.pointers import Pointers
 from loggos.client.tables.policy import DAY_MS
+from loggos.client.tables.sink import Sink, SinkOptions, store_of
 from loggos.client.tables.summary import describe
+from tests.cli.kit import loggos
 
 
 def new_name():
@@ -30,6 +32,19 @@ def column(client, name, field="n"):
     """The values of a column, ordered by partition and offset."""
     rows = load(client, name).scan().to_arrow().sort_by([("_partition", "ascending"), ("_offset", "ascending")])
     return rows[field].to_pylist()
+
+
+def copy_numbers(client, name, end):
+    """Make a table hold the numbers below `end`, as a copy of the topic `numbers`."""
+    Sink(Numbers(end), store_of(client, name), SinkOptions()).run()
+
+
+def add_reader(cluster, folder, user, resource):
+    """Add a user who may read a resource such as "tables orders", and return the path of the user's profile."""
+    path = str(folder / f"{user}.profile")
+    loggos("user", "add", user, "--output", path, "--profile", str(cluster.profile))
+    loggos("grant", user, *resource.split(), "--op", "read", "--profile", str(cluster.profile))
+    return path
 
 
 def batch_of(values, start=0):

@@ -28,6 +28,9 @@ def erase_key(
     topic: Annotated[str, Argument(help="A topic whose cleanup.policy has `compact`")],
     key: Annotated[str, Argument(help="The key, or - to read it from standard input, without a final newline")],
     is_hex: Annotated[bool, Option("--hex", help="The key is written in hexadecimal")] = False,
+    tables_checked: Annotated[
+        bool, Option("--tables-checked", help="None of the tables that copy the topic holds a value of the key")
+    ] = False,
     cluster: ClusterOption = DEFAULT_CLUSTER,
     profile: ProfileOption = None,
     console: ConsoleOption = "",
@@ -37,15 +40,21 @@ def erase_key(
 ) -> None:
     """Erase all values and headers of a key from a compacted topic.
 
-    The command names what remains, and fails if a node may still hold a value. It is safe to repeat.
+    The command names what remains, such as tables, and fails if a node may still hold a value. It is safe to repeat.
 
     Example: loggos erase key customers customer-42 --profile admin.profile
     """
+    from loggos.cli.erase_tables import tables_left_out
+
     encoded = _read_key(key, is_hex=is_hex)
     api = admin_client(profile, console, secrets, cluster)
     if not yes:
         _confirm([f"This permanently erases all values of the key ({len(encoded)} bytes) from topic {topic}."])
     erasure = api.call("erase/key", topic=topic, key=encoded, timeout_s=ERASURE_TIMEOUT_S)
+    for message in tables_left_out(api, topic):
+        advice = "" if tables_checked else ". If no table holds a value of the key, add --tables-checked"
+        erasure["remains"].append({"kind": "table", "message": message + advice, "is_on_nodes": not tables_checked})
+        erasure["is_complete"] &= tables_checked
     if erasure["partitions"]:
         done = f"Deleted the key in partition {', '.join(map(str, erasure['partitions']))} of {topic}."
     else:
@@ -113,8 +122,8 @@ def _confirm(lines: list[str]) -> None:
 def _report(erasure: dict[str, Any], lines: list[str], what: str, *, as_json: bool) -> None:
     """Print the result of an erasure. Raises CommandError if it is incomplete."""
     if erasure["is_complete"]:
-        has_snapshots = any(each["kind"] == "snapshot" for each in erasure["remains"])
-        lines.append(f"No node's data directory holds {what}{', unless a snapshot keeps it' if has_snapshots else ''}.")
+        keeper = next((each["kind"] for each in erasure["remains"] if each["kind"] in ("snapshot", "table")), "")
+        lines.append(f"No node's data directory holds {what}{f', unless a {keeper} keeps it' if keeper else ''}.")
     for title, is_on_nodes in (("Not erased:", True), ("What else remains:", False)):
         messages = [f"  - {each['message']}" for each in erasure["remains"] if each["is_on_nodes"] == is_on_nodes]
         lines += [title, *messages] if messages else []

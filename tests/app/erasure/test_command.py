@@ -8,9 +8,12 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from loggos import connect
 from loggos.client.files.filesystem import LoggosFileSystem
 from tests.app.erasure.kit import files_in, holding
 from tests.cli.kit import DEADLINE_S, error_line, loggos, loggos_json
+from tests.tables.kit import column, copy_numbers
+from tests.tables.test_sink import new_sink
 
 pytestmark = pytest.mark.process
 KEY = b"\xff\0the key to erase"
@@ -40,6 +43,27 @@ def test_a_binary_key_is_erased_and_never_logged(secured):
     assert not holding(files, b"a value to erase")
     assert all("/topics/" in name for name in holding(files, KEY[2:])) and not holding(files, KEY.hex().encode())
     assert "action=" in next(line for line in secured.log().splitlines() if "end erasing key" in line)
+
+
+def test_the_tables_of_a_topic_are_named_until_they_are_copied_again(secured):
+    profile = ["--profile", secured.admin_path]
+    words = ["erase", "key", "copied", "a", "--yes", *profile]
+    loggos("topic", "create", "copied", "--partitions", "1", "--set", "cleanup.policy=compact", *profile)
+    with connect(secured.nodes[0]["zookeeper"], profile=secured.admin) as client:
+        client.topic("copied").send({"n": 1}, key="a")
+        client.topic("copied").send({"n": 2}, key="b")
+        new_sink(client, "copied").run()
+        copy_numbers(client, "unrelated", 1)
+        erasure = loggos_json(*words, code=1)
+        (table,) = (each for each in erasure["remains"] if each["kind"] == "table")
+        assert not erasure["is_complete"] and table["message"].startswith("table copied is a copy of the topic")
+
+        loggos("table", "rm", "copied", "--yes", *profile)
+        loggos("erase", "file", "/tables/copied", "--yes", *profile)
+        new_sink(client, "copied").run()
+        assert column(client, "copied") == [2, None]
+    output = loggos(*words, "--tables-checked").stdout
+    assert b"unless a table keeps it" in output and b"table copied is" in output
 
 
 def test_the_exit_code_says_whether_a_file_is_erased(secured):

@@ -1,0 +1,35 @@
+"""Finds the tables that the erasure of a key leaves out (rule S9). Tables are a client's files, which the nodes do not parse."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from loggos.base.errors import LoggosError
+from loggos.client.admin_api import AdminClient
+from loggos.client.cluster import connect
+from loggos.client.tables.pointers import FILES_ROOT, Pointers, TableNotFound
+from loggos.client.tables.summary import describe
+
+
+def tables_left_out(api: AdminClient, topic: str) -> Iterator[str]:
+    """Yield a message for each table that is a copy of the topic, or of which that cannot be ruled out."""
+    try:
+        members = api.call("members/list")  # With --console, this need not be the cluster that --cluster names.
+        hosts = ",".join(member["zookeeper"] for member in members if member["zookeeper"])
+        with connect(hosts, profile=api.profile or False) as cluster:
+            pointers = Pointers(cluster)
+            for name in pointers.names():
+                if reason := _why_left_out(pointers, name, topic):
+                    remedy = f"run `loggos table rm {name}` and `loggos erase file {FILES_ROOT}/{name}`"
+                    yield f"table {name} {reason}, and may hold values of the key: {remedy}"
+    except (LoggosError, OSError) as error:
+        yield f"the tables cannot be listed ({error}): look for copies of the topic with `loggos table ls`"
+
+
+def _why_left_out(pointers: Pointers, name: str, topic: str) -> str:
+    try:
+        return "is a copy of the topic" if describe(pointers, pointers.get(name))["topic"] == topic else ""
+    except TableNotFound:
+        return ""
+    except (LoggosError, OSError) as error:
+        return f"cannot be read ({error})"
