@@ -8,7 +8,9 @@ import httpx
 import pytest
 
 import loggos
+from loggos.client.tables.pointers import Pointers
 from tests.fleet.running import DEADLINE_S, running_fleet, wait_for
+from tests.tables.kit import summary
 
 SHOP = Path(__file__).parents[2] / "examples" / "shop"
 
@@ -32,8 +34,11 @@ def test_an_order_is_shipped_and_reported(secure: bool) -> None:
         with loggos.connect(fleet.hosts, profile=fleet.cluster.profile or False) as cluster:
             assert next(cluster.topic("shop-shipments").read("test", timeout=DEADLINE_S)).value["id"] == order["id"]
             wait_for(lambda: cluster.config("/shop/promotion").value.get("product"), "a promotion")
+            wait_for(lambda: Pointers(cluster).find("sales") and summary(cluster, "sales")["rows"], "the sink's commit")
+        sales = fleet.cli("sql", "--format", "csv", input=(SHOP / "sales.sql").read_text()).stdout
+        assert sales.splitlines() == ["product,orders,revenue", f"tea,1,{order['cents'] / 100:.2f}"]
         assert fleet.cli("fleet", "start", "report").stdout.split()[-2:] == ["total", f"{order['cents'] / 100:.2f}"]
-        assert fleet.cli("fleet", "apply", str(SHOP)).stdout.count("unchanged, revision 1") == 4
+        assert fleet.cli("fleet", "apply", str(SHOP)).stdout.count("unchanged, revision 1") == 5
         fleet.stop("api")
         fleet.stop("worker")
-        assert {task["restarts"] for name in ("api", "worker", "promotions") for task in fleet.tasks(name)} == {0}
+        assert {task["restarts"] for name in ("api", "worker", "promotions", "sales") for task in fleet.tasks(name)} == {0}

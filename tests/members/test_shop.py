@@ -73,6 +73,8 @@ def test_the_shop_is_deployed_by_the_manual_and_survives_a_machine(tmp_path):
         assert re.search(r"^tea +[36]\.00$", outputs["loggos fleet start report"], re.M)
         eventually(lambda: "is on offer" in shell.run("loggos fleet logs promotions"), "the singleton writes its znode", 1)
         eventually(lambda: "shop-shipments" in shell.run("loggos topic ls"), "the worker ships the order", 1)
+        eventually(lambda: "committed 1 row" in shell.run("loggos fleet logs sales"), "the sink copies the order", 1)
+        assert "tea" in shell.run("loggos sql < examples/shop/sales.sql")
 
         def has_three_voters():
             listed = json.loads(shell.run("LOGGOS_PROFILE=admin.profile loggos members ls --json"))

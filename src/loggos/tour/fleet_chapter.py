@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -85,6 +86,7 @@ class FleetChapter:
     def _deploy(self) -> int:
         """Deploy the shop, and return the node through whose proxy the customers order. It has the singleton, and stays up."""
         shutil.copytree(find_shop(), self.directory / "shop", ignore=shutil.ignore_patterns("__pycache__"))
+        self._leave_out("sales")  # The sink needs loggos[sql], and no check concerns it.
         self._edit("[defaults]\n", f'[defaults]\nreplace_after = "{REPLACE_AFTER}"\n')
         self._loggos("fleet", "apply", "shop")
         entry: int = self._wait(lambda: self._ready("promotions"), "the start of the singleton")[0]["node"]
@@ -198,6 +200,11 @@ class FleetChapter:
         text = path.read_text("utf-8")
         assert old in text, f"the shop's fleet file has no {old!r}"
         path.write_text(text.replace(old, new), "utf-8")
+
+    def _leave_out(self, service: str) -> None:
+        text = (self.directory / "shop" / "fleet.toml").read_text("utf-8")
+        (section,) = re.findall(rf"^\[service\.{service}\]\n(?:.+\n)+", text, re.MULTILINE)
+        self._edit(section, "")
 
     def _loggos(self, *words: str, codes: tuple[int, ...] = (0,)) -> str:
         """Run a command against the cluster, and return its output. Raises TourError unless it exits with one of `codes`."""
