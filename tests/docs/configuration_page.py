@@ -23,7 +23,7 @@ HIDDEN_KEYS = ("services",)  # in the file, each service has a section of its ow
 COMPUTED_DEFAULTS = {"host": "the host of this node's peer address", "peer": "the port of this node's peer address"}
 INTRODUCTION = """\
 A node reads one TOML file, and the options of [`loggos node`](commands.md#loggos-node) override its keys. An unknown key is an
-error. A node serves streams, files or the fleet only if the file has that section, which may be empty.
+error. A node serves streams, files, the fleet or the console only if the file has that section, which may be empty.
 [Operations](../operations.md) has a complete example."""
 TOPIC_INTRODUCTION = """\
 Set these with [`loggos topic create`](commands.md#loggos-topic-create), [`loggos topic alter`](commands.md#loggos-topic-alter) or
@@ -35,7 +35,7 @@ topic's own value overrides a broker's, which overrides the one for all brokers.
 
 def render() -> str:
     tree = working_tree()
-    nested = {field.name: field.type for field in msgspec.structs.fields(NodeConfig) if _is_section(field)}
+    nested = {field.name: _without_none(field) for field in msgspec.structs.fields(NodeConfig) if _is_section(field)}
     classes = {"Top-level keys": NodeConfig, **{code(f"[{name}]"): kind for name, kind in {**nested, **sections()}.items()}}
     titles = [*classes, "Topic settings", "Broker settings"]
     blocks = [INTRODUCTION, " · ".join(link(title, title) for title in titles)]
@@ -44,8 +44,12 @@ def render() -> str:
     return page("Configuration", [*blocks, *_topic_settings(), *_broker_settings()])
 
 
+def _without_none(field: msgspec.structs.FieldInfo) -> type[msgspec.Struct]:
+    return field.type.__args__[0] if field.default is None else field.type
+
+
 def _is_section(field: msgspec.structs.FieldInfo) -> bool:
-    return isinstance(inspect.type_info(field.type), inspect.StructType)
+    return isinstance(inspect.type_info(_without_none(field)), inspect.StructType)
 
 
 def _key_rows(tree: SourceTree, kind: type[msgspec.Struct]) -> Iterator[tuple[str, ...]]:

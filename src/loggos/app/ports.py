@@ -7,6 +7,7 @@ from typing import Final
 
 PORTS_PER_NODE: Final = 10
 ZOOKEEPER, KAFKA, WEBHDFS, CONSOLE, PEER, DATA, FLEET, PROXY = range(8)  # the offsets from a node's first port
+BLOCKS, UI = 8, 9  # block transfer, and the web console
 
 
 def try_listening(host: str, port: int) -> None:

@@ -24,7 +24,7 @@ def up(
     data: Annotated[str | None, Option(metavar="DIR", help="Data directory [default: ./loggos-data]")] = None,
     base_port: Annotated[
         int | None,
-        Option(metavar="PORT", help="First port. Node i uses eight ports from PORT + 10·(i-1) [default: standard ports]"),
+        Option(metavar="PORT", help="First port. Node i uses ten ports from PORT + 10·(i-1) [default: standard ports]"),
     ] = None,
     ephemeral: Annotated[bool, Option(help="Use a temporary directory, inside --data if given, and delete it at exit")] = False,
     restart: Annotated[bool, Option(help="Restart a node when it dies")] = False,
@@ -39,6 +39,7 @@ def up(
         bool | None, Option(help="Run services and tasks until this command ends [default: unless --advertise lacks --secure]")
     ] = None,
     sample_interval: Annotated[str, choice_option(SAMPLE_INTERVALS, "Time between two samples of the history")] = "10s",
+    console: Annotated[bool, Option(help="Serve the web console, on port 8090 or at --base-port + 9")] = True,
     as_json: JsonOption = False,
 ) -> None:
     """Start a cluster on this machine.
@@ -65,6 +66,7 @@ def up(
         secure=secure,
         fleet=runs_fleet(fleet, secure=secure, advertise=advertise),
         sample_s=int(sample_interval.removesuffix("s")),
+        console=console,
     )
 
     def announce(description: dict[str, Any]) -> None:

@@ -250,6 +250,7 @@ def _install(files: NodeFiles, config: NodeConfig, start: StartOptions) -> str:
 
 def _describe(files: NodeFiles, config: NodeConfig) -> dict[str, object]:
     addresses = {"address": config.address, "zookeeper": config.client_address, "console": config.console_address}
+    addresses |= {"ui": config.ui_url} if config.ui_url else {}
     return {"cluster": config.cluster, "node": config.id, **addresses, "config": str(files.config), "data": config.data}
 
 
@@ -282,6 +283,7 @@ def _announce(files: NodeFiles, config: NodeConfig, commands: list[str], start: 
     lines = [
         f"Cluster {config.cluster!r} is ready, with node {config.id} at {config.own_address[0]}. {how_it_runs}",
         f"\nTo use it as the administrator:\n\n    export LOGGOS_PROFILE={files.admin_profile}",
+        *([f"\nOr open the console, and sign in with that profile: {config.ui_url}"] if config.ui_url else []),
         "\nTo tolerate a failure, run one of these on each of two more machines. Each works once, within an hour:\n",
         *(f"    {command}" for command in commands),
         "\n`loggos members token` prints more, and `loggos members ls` shows the nodes.",

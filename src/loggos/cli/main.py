@@ -34,6 +34,7 @@ COMMANDS: Final = (
     Command("node", _CLUSTER, "Run one node of a cluster.", "loggos.cli.cluster:node"),
     Command("runner", _CLUSTER, "Run the process that starts a node's tasks, for systemd.", "loggos.cli.runner:runner"),
     Command("status", _CLUSTER, "Show the addresses and health of nodes and services.", "loggos.cli.cluster:status"),
+    Command("console", _CLUSTER, "Serve the web console of a cluster.", "loggos.cli.console:console"),
     Command("recover", _CLUSTER, "Recover after a majority of nodes has lost its data.", "loggos.cli.cluster:recover"),
     Command("backup", _CLUSTER, "Back up the cluster, and verify and prune its backups.", "loggos.cli.backup:backup_app"),
     Command("restore", _CLUSTER, "Start a new cluster from a backup.", "loggos.cli.backup:restore"),

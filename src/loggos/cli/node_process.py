@@ -20,10 +20,11 @@ from loggos.app.build import Components, Node
 from loggos.app.connection_limits import ConnectionLimits, connection_limits, descriptors_for_all
 from loggos.app.saved_members_store import record_store
 from loggos.app.services.registry import child_kinds, load_services
+from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS, VOTERS_MAX
 from loggos.cli.exit_codes import ExitCode
-from loggos.cli.ports import check_ports_free
+from loggos.cli.ports import check_ports_free, listen_for_console
 from loggos.console.authorization import Gateway
 from loggos.console.routes import console_pages
 from loggos.host.descriptors import raise_descriptor_limit
@@ -37,6 +38,8 @@ from loggos.node.disaster_recovery import has_retired_log
 from loggos.node.http_server import HttpServer
 from loggos.node.origin_check import OriginCheck
 from loggos.node.startup import check_data_directory
+from loggos.ui.settings import reachable_host, settings_of
+from loggos.ui.supervisor import ConsoleSupervisor
 
 if TYPE_CHECKING:
     from loggos.host.prefork import PreforkedProcess
@@ -98,6 +101,7 @@ class NodeProcess:
         self._stop = asyncio.Event()
         self._env: HostEnvironment | None = None
         self._crash_loops: dict[str, str] = {}
+        self._web_console: ConsoleSupervisor | None = None
 
     async def main(self) -> int:
         """Start the node, run it until it is asked to stop, and return the exit code."""
@@ -122,6 +126,8 @@ class NodeProcess:
         starting.cancel()
         console.close()
         await node.stop()
+        if self._web_console is not None:
+            self._web_console.stop()
         await asyncio.sleep(0)
         return EXIT_OK
 
@@ -143,7 +149,8 @@ class NodeProcess:
     async def _start(self, node: Node, console: HttpServer) -> None:
         disable_full_gc()
         try:
-            await console.listen(node.env.network, self.config.host, self.config.ports.console)
+            http_port = await console.listen(node.env.network, self.config.host, self.config.ports.console)
+            self._supervise_web_console(http_port)
             await node.start()
         except DamageError as error:  # raised only in a one-node cluster, where no other node has the missing data
             hint = f"restore it, or continue with what can be read: loggos recover --data {self.config.data}"
@@ -162,6 +169,15 @@ class NodeProcess:
             await asyncio.sleep(POLL_S)
         self.reporter.send({"ready": True, "zookeeper": node.zookeeper_port})
         await self._report_write_rejections(node)
+
+    def _supervise_web_console(self, http_port: int) -> None:
+        """Listen for browsers if the configuration has a [console] section. Raises ConfigError."""
+        config = self.config
+        if config.console is not None:
+            settings = settings_of(config, (join_address(reachable_host(config.host), http_port),))
+            listener = listen_for_console(config.ui_host, config.console.port)
+            self._web_console = ConsoleSupervisor(listener, settings, lambda why: self.log("web console", why=why))
+            self._web_console.attach(asyncio.get_running_loop())
 
     async def _report_write_rejections(self, node: Node) -> None:
         """Log, and report to the parent process, whenever the node starts or stops rejecting writes. Never returns."""

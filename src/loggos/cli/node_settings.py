@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from loggos.app.ports import CONSOLE, DATA, FLEET, KAFKA, PEER, PROXY, WEBHDFS, ZOOKEEPER
+from loggos.app.ports import BLOCKS, CONSOLE, DATA, FLEET, KAFKA, PEER, PROXY, UI, WEBHDFS, ZOOKEEPER
 from loggos.app.services.registry import sections
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
@@ -17,7 +17,6 @@ from loggos.cli.node_files import NodeFiles
 from loggos.node.config import NodeConfig, from_dict, is_host, parse_address, parse_ip
 
 STANDARD_PEER_PORT: Final = 2185
-_BLOCKS: Final = PROXY + 1
 # The standard number of each port, and its offset from --base-port. No port is left to chance, so that a firewall can list them.
 _PORTS: Final = {
     ("ports", "zookeeper"): (2181, ZOOKEEPER),
@@ -25,9 +24,10 @@ _PORTS: Final = {
     ("streams", "port"): (9092, KAFKA),
     ("streams", "replica_port"): (2186, DATA),
     ("files", "port"): (9870, WEBHDFS),
-    ("files", "block_port"): (2187, _BLOCKS),
+    ("files", "block_port"): (2187, BLOCKS),
     ("fleet", "port"): (2188, FLEET),
     ("fleet", "proxy_port"): (8000, PROXY),
+    ("console", "port"): (8090, UI),
 }
 _LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 Table = dict[str, Any]
@@ -52,8 +52,8 @@ class MachineOptions:
             raise ConfigError(f"--advertise {self.advertise}: name a host that the other machines can reach, without a port")
         if self.listen and parse_ip(self.listen) is None:
             raise ConfigError(f"--listen {self.listen}: name an IP address of this machine, or 0.0.0.0 for all")
-        if self.base_port is not None and not 1024 <= self.base_port <= 65_535 - _BLOCKS:
-            raise ConfigError(f"--base-port {self.base_port} is out of range: choose one from 1024 to {65_535 - _BLOCKS}")
+        if self.base_port is not None and not 1024 <= self.base_port <= 65_535 - UI:
+            raise ConfigError(f"--base-port {self.base_port} is out of range: choose one from 1024 to {65_535 - UI}")
 
 
 def first_settings(files: NodeFiles, cluster: str, node: int, options: MachineOptions, detect: Callable[[], str]) -> Table:

@@ -4,6 +4,8 @@ With base port P, node i uses P + 10·(i−1) + {0 ZooKeeper, 1 Kafka, 2 WebHDFS
 6 fleet, 7 proxy}. Without a base port, node 1 uses the standard ports (2181, 8080). If a ZooKeeper port is in use, the whole
 cluster moves to another range. If any other port is in use, only that port moves. Every move is announced.
 
+The cluster's one web console is at P + 9, or else at 8090.
+
 Every node, however it is configured, calls `check_ports_free` before it changes anything.
 """
 
@@ -17,11 +19,12 @@ from collections.abc import Callable, Container, Sequence
 
 from msgspec.structs import astuple, replace
 
-from loggos.app.ports import CONSOLE, PEER, PORTS_PER_NODE, ZOOKEEPER, is_free, try_listening
+from loggos.app.ports import CONSOLE, PEER, PORTS_PER_NODE, UI, ZOOKEEPER, is_free, try_listening
 from loggos.app.services.registry import child_kinds, service_ports
 from loggos.base.errors import ConfigError
 from loggos.base.limits import PROCESS_STOP_MS
-from loggos.node.config import NodeConfig, Ports
+from loggos.node.config import ConsoleConfig, NodeConfig, Ports
+from loggos.ui.settings import listen
 
 STANDARD = Ports(zookeeper=2181, console=8080, peer=2185)
 SERVICE_PORT_NAMES = {("streams", "port"): "Kafka", ("files", "port"): "WebHDFS", ("fleet", "port"): "fleet"}
@@ -49,6 +52,7 @@ def check_ports_free(config: NodeConfig) -> None:
         ("console", config.ports.console),
         ("peer", config.peer_addresses()[config.node][1]),
         *ports_of_services,
+        *([("web console", config.console.port)] if config.console else []),
     ):
         try:
             try_listening(host, port)
@@ -110,6 +114,26 @@ def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str
                 )
         moved.append(replace(config, services=services))
     return moved
+
+
+def listen_for_console(host: str, port: int) -> socket.socket:
+    """Return the listening socket of a web console. Raises ConfigError."""
+    try:
+        return listen(host, port)
+    except OSError as error:
+        raise ConfigError(describe_listen_error("web console", host, port, error)) from None
+
+
+def local_console_port(configs: Sequence[NodeConfig], base: int | None, notify: Callable[[str], None]) -> int:
+    """Return a free port for the web console of a local cluster. `notify` gets a message if it is not the usual one."""
+    first = configs[0]
+    is_standard = base is None and first.ports.zookeeper == STANDARD.zookeeper
+    wanted = ConsoleConfig().port if is_standard else first.ports.zookeeper - ZOOKEEPER + UI
+    reserved = {port for config in configs for port in (*astuple(config.ports), *service_ports(config.services).values())}
+    port = free_port(first.ui_host, wanted - 1, reserved)
+    if port != wanted:
+        notify(f"port {wanted} is in use on {first.ui_host}: the web console is at port {port}")
+    return port
 
 
 def describe_listen_error(name: str, host: str, port: int, error: OSError) -> str:

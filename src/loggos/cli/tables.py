@@ -41,12 +41,15 @@ def show_nodes(description: dict[str, Any]) -> None:
     pids = ["does not serve" if "error" in n else str(n["pid"]) for n in nodes]  # the reason is already on standard error
     rows = [(str(n["id"]), pid, n["zookeeper"], n["console"]) for n, pid in zip(nodes, pids, strict=True)]
     title = "1 node serves; Ctrl-C stops it" if len(nodes) == 1 else f"{count} nodes serve; Ctrl-C stops them"
-    show(title, ("node", "pid", "zookeeper", "console"), rows)
+    show(title, ("node", "pid", "zookeeper", "status and metrics"), rows)
     print(f"data: {os.path.dirname(nodes[0]['data'])}")  # on its own line, so that no column width truncates it
     if serving and "webhdfs" in serving[0]:
         print(f"Kafka: {serving[0]['kafka']}; WebHDFS: {serving[0]['webhdfs']}")
     if serving and "fleet" in serving[0]:
         print(f"fleet API: {serving[0]['fleet']}; proxy, for services with a route: {serving[0]['proxy']}")
+    if "ui" in description:
+        hint = " (sign in with the profile below)" if "profile" in description else ""
+        print(f"\n    Open the console: {description['ui']}{hint}\n")
     if "profile" in description:
         print(f"connect as the administrator: export LOGGOS_PROFILE={shlex.quote(description['profile'])}", flush=True)
     else:

@@ -35,16 +35,19 @@ from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.limits import UP_START_TIMEOUT_FACTOR, UP_START_TIMEOUT_MS, UP_STOP_TIMEOUT_MS
 from loggos.cli.local_fleet import end_runner, local_fleet_section
 from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
-from loggos.cli.ports import assign_ports, with_free_service_ports
+from loggos.cli.ports import assign_ports, listen_for_console, local_console_port, with_free_service_ports
 from loggos.host.signals import stop_signals
 from loggos.node.config import NodeConfig, Ports, SecurityConfig, is_host
 from loggos.storage.identity import check_no_unfinished_restore
+from loggos.ui.settings import settings_of
+from loggos.ui.supervisor import ConsoleSupervisor
 
 Notify = Callable[[str], None]
 RunNode = Callable[[NodeConfig, int, int], int]
 ALL_INTERFACES = "0.0.0.0"
 SECRETS = "secrets"  # the subdirectory with each node's secrets directory
 ADMIN_PROFILE = "admin.profile"
+CONSOLE_LOG = "console.log"
 POLL_INTERVAL_S = 0.1  # how often the parent checks its children
 
 
@@ -76,6 +79,7 @@ class UpOptions:
     secure: bool = False
     fleet: bool = False
     sample_s: int = 10  # between two samples of the fleet's history
+    console: bool = False  # whether to serve the web console
 
 
 @dataclass(slots=True)
@@ -196,6 +200,7 @@ class ClusterSupervisor:
         self.data = self._temporary or (options.data or Path()).resolve()
         self.children = [ChildNode(config) for config in with_free_service_ports(node_configs(options, self.data, ports), notify)]
         self.late: list[ChildNode] = []  # the nodes that did not serve when the cluster was announced
+        self._console: ConsoleSupervisor | None = None
         self.is_up = self.stopping = False
         self._write_rejection = ""  # the reason for rejected writes that was printed last
         self._lifeline, self._lifeline_writer = os.pipe()  # the read end for the nodes, and the write end
@@ -214,8 +219,22 @@ class ClusterSupervisor:
 
             create_secrets([child.config for child in self.children])
         load_services(self.children[0].config.services)  # imported once, for all forked nodes
+        if self.options.console:
+            self._listen_for_browsers()
         for child in self.children:
             self.fork(child)
+
+    def _listen_for_browsers(self) -> None:
+        """Open the web console's port. The console is a child of this process, so it survives the death of any node."""
+        configs = [child.config for child in self.children]
+        host = configs[0].ui_host
+        port = local_console_port(configs, self.options.base_port, self.notify)
+        settings = settings_of(configs[0], tuple(config.console_address for config in configs))
+        settings = replace(settings, log=str(self.data / CONSOLE_LOG))
+        self._console = ConsoleSupervisor(listen_for_console(host, port), settings, self.notify)
+        url = settings.url(self.options.advertise if host == ALL_INTERFACES else host, port)
+        for child in self.children:
+            child.config = replace(child.config, console_url=url)
 
     def fork(self, child: ChildNode) -> None:
         """Fork the process of the node `child`, with a pipe for its status, and reset the status from any earlier run."""
@@ -241,6 +260,8 @@ class ClusterSupervisor:
                 signal.signal(number, signal.SIG_DFL)
             for end in (self._lifeline_writer, *(other.pipe for other in self.children if other.pipe >= 0)):
                 os.close(end)
+            if self._console is not None:
+                self._console.close_sockets()
             code = EXIT_OK if self.stopping else self._run_node(child.config, report_to, self._lifeline)
             self._remove_if_orphan(child)
         finally:
@@ -256,6 +277,8 @@ class ClusterSupervisor:
         if self._temporary is not None and select.select([self._lifeline], [], [], 0)[0]:
             end_runner(child.config, is_removed=True)
             shutil.rmtree(child.config.data, ignore_errors=True)
+            for log in self.data.glob(f"{CONSOLE_LOG}*"):
+                log.unlink(missing_ok=True)
             if self.options.secure:
                 shutil.rmtree(self.data / SECRETS, ignore_errors=True)
                 (self.data / ADMIN_PROFILE).unlink(missing_ok=True)
@@ -289,7 +312,12 @@ class ClusterSupervisor:
 
     def poll_children(self, timeout_s: float) -> None:
         """Handle the status messages that the nodes have written to their pipes, waiting for one at most `timeout_s`."""
-        readable, _, _ = select.select([child.pipe for child in self.children if child.pipe >= 0], [], [], timeout_s)
+        watched = [child.pipe for child in self.children if child.pipe >= 0]
+        if self._console is not None:
+            watched.append(self._console.fileno())
+        readable, _, _ = select.select(watched, [], [], timeout_s)
+        if self._console is not None and self._console.fileno() in readable and not self.stopping:
+            self._console.handle()
         for child in self.children:
             if child.pipe in readable:
                 self._handle_messages(child)
@@ -354,7 +382,8 @@ class ClusterSupervisor:
     def describe(self) -> dict[str, Any]:
         """Return the object that `up --json` prints. A node that does not serve has an `error`, and no pid if it has exited."""
         profile = {"profile": str(self.data / ADMIN_PROFILE)} if self.options.secure else {}
-        return {"nodes": [self._describe(child) for child in self.children], **profile}
+        ui = {"ui": self.children[0].config.ui_url} if self._console is not None else {}
+        return {"nodes": [self._describe(child) for child in self.children], **profile, **ui}
 
     def _describe(self, child: ChildNode) -> dict[str, Any]:
         config = child.config
@@ -421,6 +450,8 @@ class ClusterSupervisor:
     def stop(self) -> None:
         """Send SIGTERM to all nodes, and SIGKILL after UP_STOP_TIMEOUT_MS. Then end the tasks, and remove temporary data."""
         self.stopping = True
+        if self._console is not None:
+            self._console.stop()
         for child in self.children:
             self._signal(child, signal.SIGTERM)
         deadline = time.monotonic() + UP_STOP_TIMEOUT_MS / 1000

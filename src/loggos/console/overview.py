@@ -18,7 +18,7 @@ PAGES: Final = (
 )
 
 
-def render_overview(status: Mapping[str, Any], serves: bool) -> str:
+def render_overview(status: Mapping[str, Any], serves: bool, ui_url: str = "") -> str:
     """Return the console's front page as HTML, from a node's `/status` document and whether the node accepts clients."""
     number = str(status["node"])
     cluster = str(status["cell"])
@@ -26,6 +26,7 @@ def render_overview(status: Mapping[str, Any], serves: bool) -> str:
     release = f"Loggos {status['version']}; " if "version" in status else ""
     body = [
         f"<h1>Node {escape(number)} of {escape(cluster)}</h1><p class='soft'>{escape(release)}{state}</p>",
+        _console_link(ui_url),
         _alerts(status),
         "<div class='tiles'>",
         *(_tile(status[key], name) for key, name in TILES if key in status),
@@ -39,6 +40,12 @@ def render_overview(status: Mapping[str, Any], serves: bool) -> str:
 
 
 TILES: Final = (("role", "role"), ("znodes", "znodes"), ("sessions", "sessions"), ("index", "operations applied"))
+
+
+def _console_link(url: str) -> str:
+    if not url:
+        return "<p>To see the whole cluster, run <code>loggos console</code>.</p>"
+    return f"<p><b><a href='{escape(url)}'>Open the console</a></b> to see the whole cluster.</p>"
 
 
 def _tile(value: object, name: str) -> str:

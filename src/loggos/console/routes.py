@@ -33,7 +33,8 @@ def console_pages(node: Node) -> dict[str, Page]:
         return HttpResponse(f"{OPENMETRICS}; version=1.0.0; charset=utf-8", render(process))
 
     def overview(_: HttpRequest) -> HttpResponse:
-        return HttpResponse("text/html; charset=utf-8", render_overview(node.status(), node.is_serving).encode())
+        html = render_overview(node.status(), node.is_serving, node.config.ui_url)
+        return HttpResponse("text/html; charset=utf-8", html.encode())
 
     def health(_: HttpRequest) -> HttpResponse:
         """Answer the readiness probe. The status code carries the result, because load balancers ignore the body."""

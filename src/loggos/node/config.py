@@ -99,6 +99,13 @@ class SecurityConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.mode != "off"
 
 
+class ConsoleConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The [console] section of a node's configuration. With it, the node runs the web console as a child process."""
+
+    port: int = 8090
+    """The port for browsers. A secured node serves HTTPS at `host`, and any other node HTTP at 127.0.0.1."""
+
+
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The configuration of one node."""
 
@@ -131,6 +138,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     address: str = ""
     """This node's peer address, such as "10.0.0.2:2185", for a node that `loggos init` or `loggos join` has set up. It replaces
     `voters` and `learners`. To move the node, change it and restart the node."""
+    console: ConsoleConfig | None = None
+    console_url: str = ""
+    """The URL of the web console to which the node's front page links, if that is not the one of its own [console] section."""
 
     @property
     def node(self) -> NodeId:
@@ -161,6 +171,20 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def console_address(self) -> str:
         """The "host:port" at which others reach this node's console and admin API, or "" if the system picks the port."""
         return self.address_of(self.ports.console) if self.ports.console else ""
+
+    @property
+    def ui_host(self) -> str:
+        """The address at which a web console of this node listens. Without users, that is only loopback (S10)."""
+        return self.host if self.security.is_enabled or is_loopback(self.host) else "127.0.0.1"
+
+    @property
+    def ui_url(self) -> str:
+        """The URL of the web console, or "" if this node knows none."""
+        if self.console_url or self.console is None:
+            return self.console_url
+        if self.security.is_enabled:
+            return f"https://{self.address_of(self.console.port)}"
+        return f"http://{join_address(self.ui_host, self.console.port)}"
 
     def address_of(self, port: int) -> str:
         """Return the "host:port" at which others reach a port of this node, whatever address it binds to."""
@@ -247,7 +271,7 @@ def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sect
     if "address" in data:
         data.setdefault("voters", {})
     tables: Sections = {"ports": Ports, "coordination": CoordinationConfig, "place": Location, "security": SecurityConfig}
-    tables = {**tables, **sections}
+    tables = {**tables, "console": ConsoleConfig, **sections}
     services = {}
     for name, kind in tables.items():
         if name not in data:
@@ -286,6 +310,7 @@ def check(config: NodeConfig, where: str = "configuration") -> None:
     _check_numbers(config, where)
     if config.coordination.superuser_digest and not _DIGEST.fullmatch(config.coordination.superuser_digest):
         raise ConfigError(f'{where}: coordination.superuser_digest is not "super:" and the base64 of SHA-1("super:PASSWORD")')
+    _check_console(config, where)
     _check_security(config, where)
     check_not_public(config, where)
     _check_host(config, where)
@@ -350,6 +375,13 @@ def _check_numbers(config: NodeConfig, where: str) -> None:
         raise ConfigError(f"{where}: coordination.container_check_ms is {check_ms}: write {HEARTBEAT_MS} or more")
     if config.coordination.connections_per_address_max < 0:
         raise ConfigError(f"{where}: coordination.connections_per_address_max is below 0: write 0 for no limit of its own")
+
+
+def _check_console(config: NodeConfig, where: str) -> None:
+    if config.console is not None and not 0 < config.console.port < 65536:
+        raise ConfigError(f"{where}: console.port is {config.console.port}: write 1 to 65535")
+    if config.console_url and not config.console_url.startswith(("http://", "https://")):
+        raise ConfigError(f"{where}: console_url is {config.console_url!r}: write a URL that begins with http:// or https://")
 
 
 def _check_security(config: NodeConfig, where: str) -> None:

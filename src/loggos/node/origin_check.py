@@ -7,6 +7,7 @@ recognised by Host: it must be an IP address, a name that public DNS cannot serv
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -16,6 +17,10 @@ _HOST: Final = re.compile(r"(?:\[([0-9a-f:.]{2,45})\]|([a-z0-9_.-]{1,253}))(?::[
 _PRIVATE: Final = (".localhost", ".local", ".internal")
 
 
+def _configured_names(config: NodeConfig) -> tuple[str, ...]:
+    return (*config.http_names, *config.security.names, config.host, *[host for host, _ in config.peer_addresses().values()])
+
+
 class OriginCheck:
     """Protects a node's HTTP ports from cross-site browser requests and from DNS rebinding.
 
@@ -23,8 +28,9 @@ class OriginCheck:
     rejected, or "" if it is allowed.
     """
 
-    def __init__(self, config: NodeConfig) -> None:
-        names = (*config.http_names, *config.security.names, config.host, *[host for host, _ in config.peer_addresses().values()])
+    def __init__(self, server: NodeConfig | Iterable[str]) -> None:
+        """Allow the host names in a node's configuration, or the given ones."""
+        names = _configured_names(server) if isinstance(server, NodeConfig) else server
         self._names = {name.lower().removesuffix(".") for name in names}
         self.rejection_reason = lru_cache(256)(self._rejection_reason)
 

@@ -36,7 +36,7 @@ HOST: Final = "127.0.0.1"
 LOG_LINES: Final = 10  # the log lines per node that an error message includes
 BLOCK: Final = 7 * PORTS_PER_NODE  # the ports of one cluster
 BLOCKS: Final = range(20_000, 32_000, BLOCK)  # below the ephemeral port range
-GUARD: Final = PORTS_PER_NODE - 1  # the port of a block that no node uses; listening on it reserves the block
+GUARD: Final = PORTS_PER_NODE - 1  # binding this UDP port of a block reserves the block, and leaves all TCP ports free
 STATUS_TIMEOUT_S: Final = 1.0
 
 
@@ -270,10 +270,9 @@ def reserve_ports(nodes: int) -> tuple[socket.socket, int]:
     """
     first = os.getpid() % len(BLOCKS)
     for base in (*BLOCKS[first:], *BLOCKS[:first]):
-        guard = socket.socket()
+        guard = socket.socket(type=socket.SOCK_DGRAM)
         try:
             guard.bind((HOST, base + GUARD))
-            guard.listen()
         except OSError:
             guard.close()
             continue

@@ -1,78 +1,165 @@
-"""The console as an ASGI application: its routes, and the checks that every request passes (S11, S12)."""
+"""The console as an ASGI application: its routes, and the session in which each request runs (S12)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import os
+import tomllib
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from http import HTTPStatus
 from typing import Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, quote
 
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect
 from starlette.requests import Request as HttpRequest
-from starlette.responses import HTMLResponse, JSONResponse, Response
+from starlette.responses import HTMLResponse, JSONResponse, PlainTextResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
 
+from loggos.base.errors import InputError
+from loggos.ui import audit
 from loggos.ui.actions import Action
 from loggos.ui.area import Page
 from loggos.ui.areas import load_areas
-from loggos.ui.failures import EXPECTED_ERRORS, describe
+from loggos.ui.failures import EXPECTED_ERRORS, classify, describe
+from loggos.ui.guard import Guard
+from loggos.ui.iceberg.routes import catalog_routes
 from loggos.ui.rendering import render
 from loggos.ui.request import Request
 from loggos.ui.responses import frame, run_action, show_dialog, show_page
 from loggos.ui.sessions import Sessions
 
 TOKEN_HEADER: Final = "Loggos-Token"  # the console's script always sends it, and no other site can
-POLICY: Final = "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; object-src 'none'"
+BODY_BYTES_MAX: Final = 4 << 20  # a znode or a record of 1 MiB, with every byte percent-encoded
+SIGN_IN_BYTES_MAX: Final = 64 << 10  # a profile with a few certificates; anyone may send this
+BODY_TIMEOUT_S: Final = 30.0  # enough for the largest body at about 1 Mbit/s
+FIELDS_MAX: Final = 200  # far more than any form has
+_ERRORS: Final = {
+    HTTPStatus.NOT_FOUND: "The console has no page at this address.",
+    HTTPStatus.INTERNAL_SERVER_ERROR: "The console has failed: see its log. After an action, check whether it took effect.",
+}
 
 
 class Console:
-    """Dispatches requests to the areas."""
+    """Dispatches requests to the areas. `names` are the public host names at which browsers may reach it.
 
-    def __init__(self, sessions: Sessions) -> None:
+    Without users, it serves only the local users `uids`: by default this process's and root, who can read the fleet's token.
+    """
+
+    def __init__(self, sessions: Sessions, names: Sequence[str] = (), uids: Collection[int] | None = None) -> None:
         self._sessions = sessions
+        self._names = names
+        self._uids = (0, os.geteuid()) if uids is None else uids
 
-    def application(self) -> Starlette:
-        """Return the ASGI application."""
+    def application(self) -> ASGIApp:
+        """Return the ASGI application, which serves only HTTP."""
+        application = Starlette(routes=self.routes(), exception_handlers=dict.fromkeys(_ERRORS, _error_page))
+        return Guard(application, self._names, None if self._sessions.has_users else self._uids)
+
+    def routes(self) -> list[BaseRoute]:
+        """Return the routes of the console itself and of all areas."""
         routes: list[BaseRoute] = [
             Mount("/static", StaticFiles(packages=[("loggos.ui", "static")])),
+            catalog_routes(self._sessions),
             Route("/sign-in", self._sign_in, methods=["POST"]),
+            Route("/sign-out", self._sign_out, methods=["POST"]),
         ]
         for area in load_areas().values():
             routes += [Route(path, partial(self._page, page)) for path, page in area.pages.items()]
             routes += [Route(path, partial(self._page, page), methods=["POST"]) for path, page in area.forms.items()]
             for name, action in area.actions.items():
                 routes.append(Route(f"/actions/{name}", partial(self._action, action), methods=["GET", "POST"]))
-        return Starlette(routes=routes)
+        return routes
 
     async def _page(self, page: Page, http: HttpRequest) -> Response:
         return await self._as_user(http, lambda request: show_page(page, request, TOKEN_HEADER not in http.headers))
 
     async def _action(self, action: type[Action], http: HttpRequest) -> Response:
-        is_run = http.method == "POST" and "preview" not in http.query_params
-        return await self._as_user(http, partial(run_action if is_run else show_dialog, action))
+        if http.method == "POST" and "preview" not in http.query_params:
+            return await self._as_user(http, partial(run_action, action, client=_client(http)))
+        return await self._as_user(http, partial(show_dialog, action))
 
     async def _as_user(self, http: HttpRequest, respond: Callable[[Request], Response]) -> Response:
-        session = self._sessions.find(http.headers.get(TOKEN_HEADER, ""))
-        if session is not None:
-            request = Request(http.url.path, await _parameters(http), session.clients, session.cache)
-            response = await run_in_threadpool(respond, request)
-        elif TOKEN_HEADER in http.headers:
-            response = HTMLResponse(render("templates/sign_in.html"), headers={"Loggos-Sign-In": "required"})
-        else:
-            response = frame()
-        response.headers.update({"Content-Security-Policy": POLICY, "Cache-Control": "no-store"})
+        session = await run_in_threadpool(self._sessions.find, _token(http))
+        if session is None:
+            if TOKEN_HEADER not in http.headers:
+                return frame()
+            return HTMLResponse(render("templates/sign_in.html"), headers={"Loggos-Sign-In": "required"})
+        parameters = {**await _form(http, BODY_BYTES_MAX), **http.query_params}
+        request = Request(http.url.path, parameters, session.clients, session.cache)
+        request.origin = str(http.base_url).rstrip("/")
+        if session.stale_because:
+            request.mark_stale("This page", session.stale_because)
+        response = await run_in_threadpool(respond, request)
+        response.headers["Loggos-User"] = quote(session.user)
         return response
 
     async def _sign_in(self, http: HttpRequest) -> Response:
-        form = await _parameters(http)
+        _token(http)
         try:
-            token = await run_in_threadpool(self._sessions.sign_in, form.get("user", ""), form.get("secret", ""))
+            user, secret = _credentials(await _form(http, SIGN_IN_BYTES_MAX))
+            token = await run_in_threadpool(self._sessions.sign_in, user, secret)
         except EXPECTED_ERRORS as error:
+            # The name is not logged, because it may be a secret that was typed into the wrong field.
+            audit.record("sign-in failed", "", _client(http), why=classify(error).name.lower())
             return JSONResponse({"error": describe(error)})
+        audit.record("sign-in", user if self._sessions.has_users else "", _client(http))
         return JSONResponse({"token": token})
 
+    async def _sign_out(self, http: HttpRequest) -> Response:
+        if user := await run_in_threadpool(self._sessions.sign_out, _token(http)):
+            audit.record("sign-out", user, _client(http))
+        return JSONResponse({})
 
-async def _parameters(http: HttpRequest) -> dict[str, str]:
-    return {**dict(parse_qsl((await http.body()).decode(errors="replace"), keep_blank_values=True)), **http.query_params}
+
+def _token(http: HttpRequest) -> str:
+    """Return the request's token. Raises HTTPException for a POST without one, which may be another site's form."""
+    if http.method == "POST" and TOKEN_HEADER not in http.headers:
+        raise HTTPException(HTTPStatus.FORBIDDEN, f"A POST needs the header {TOKEN_HEADER}: enable JavaScript.")
+    return http.headers.get(TOKEN_HEADER, "")
+
+
+def _client(http: HttpRequest) -> str:
+    return http.client.host if http.client else ""
+
+
+def _credentials(form: Mapping[str, str]) -> tuple[str, str]:
+    """Return the user and the secret. A profile's addresses and CA are ignored: a browser cannot redirect the console."""
+    if not form.get("profile"):
+        return form.get("user", "").strip(), form.get("secret", "").strip()
+    try:
+        profile = tomllib.loads(form["profile"])
+        return str(profile["user"]), str(profile["secret"])
+    except (ValueError, KeyError, RecursionError):
+        raise InputError("this file is not a profile: choose one that `loggos user add` has written") from None
+
+
+async def _form(http: HttpRequest, bytes_max: int) -> dict[str, str]:
+    body = bytearray()
+    try:
+        async with asyncio.timeout(BODY_TIMEOUT_S):
+            async for chunk in http.stream():
+                body += chunk
+                if len(body) > bytes_max:
+                    raise HTTPException(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"The input exceeds {bytes_max >> 10:,} KiB.")
+        return dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True, max_num_fields=FIELDS_MAX))
+    except (TimeoutError, ClientDisconnect):
+        raise HTTPException(HTTPStatus.REQUEST_TIMEOUT, "The request has not arrived in full: try again.") from None
+    except ValueError:
+        raise HTTPException(HTTPStatus.BAD_REQUEST, f"A form may have at most {FIELDS_MAX} fields.") from None
+
+
+def _error_page(http: HttpRequest, error: Exception) -> Response:
+    """Explain a missing page or a bug: as text to the console's script, and otherwise as a page. The server logs the bug."""
+    status = HTTPStatus.NOT_FOUND if isinstance(error, HTTPException) else HTTPStatus.INTERNAL_SERVER_ERROR
+    if TOKEN_HEADER in http.headers:
+        return PlainTextResponse(_ERRORS[status], status)
+    title = status.phrase.capitalize()
+    response = frame(render("templates/error.html", title=title, reason=_ERRORS[status]), title)
+    response.status_code = status
+    return response

@@ -65,6 +65,11 @@ class ReadCache:
             for entry in self._entries.values():
                 entry.is_outdated = True
 
+    def clear(self) -> None:
+        """Forget all results, including those of the reads that are under way."""
+        with self._lock:
+            self._entries.clear()
+
     def _entry(self, key: Hashable, load: Callable[[], Any], age_s_max: float) -> _Entry:
         with self._lock:
             entry = self._entries.pop(key, None)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import errno
+import socket
+import ssl
 from enum import Enum
 from http import HTTPStatus
 from typing import Final
@@ -25,13 +28,20 @@ _NO_RESPONSE: Final = (
     OverloadedError,
     TimeoutError,
     kazoo.ConnectionLoss,
+    kazoo.OperationTimeoutError,
     kazoo.SessionExpiredError,
+    kazoo.SessionMovedError,
+    socket.gaierror,
+    ssl.SSLEOFError,
 )
+_NO_ROUTE: Final = (errno.EAGAIN, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ENETUNREACH)
+_HTTP_NO_RESPONSE: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 _KAFKA_NO_RESPONSE: Final = (
     Code.BROKER_NOT_AVAILABLE,
     Code.COORDINATOR_LOAD_IN_PROGRESS,
     Code.COORDINATOR_NOT_AVAILABLE,
     Code.LEADER_NOT_AVAILABLE,
+    Code.NOT_CONTROLLER,
     Code.NOT_COORDINATOR,
     Code.NOT_LEADER_OR_FOLLOWER,
     Code.REQUEST_TIMED_OUT,
@@ -68,7 +78,8 @@ def classify(error: BaseException) -> Failure:
         return Failure.NOT_FOUND
     if isinstance(error, NotServedError):
         return Failure.NOT_SERVED
-    return Failure.UNAVAILABLE if isinstance(error, _NO_RESPONSE) else Failure.REJECTED
+    is_unreachable = status in _HTTP_NO_RESPONSE or (isinstance(error, OSError) and error.errno in _NO_ROUTE)
+    return Failure.UNAVAILABLE if is_unreachable or isinstance(error, _NO_RESPONSE) else Failure.REJECTED
 
 
 def _classify_kafka(code: Code | None) -> Failure:

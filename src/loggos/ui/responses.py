@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import shlex
 from typing import Final
 from urllib.parse import quote
@@ -11,6 +10,7 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
 
 from loggos.base.errors import InputError
+from loggos.ui import audit
 from loggos.ui.actions import Action
 from loggos.ui.area import REFRESH_S, Download, Page, View
 from loggos.ui.areas import MENU
@@ -19,7 +19,6 @@ from loggos.ui.rendering import render
 from loggos.ui.request import Request, link
 
 CONFIRMED: Final = "confirmed"  # the parameter that only the dialog of a destructive action sends
-_logger = logging.getLogger("loggos.ui")
 
 
 def frame(content: str = "", title: str = "") -> Response:
@@ -49,7 +48,7 @@ def show_dialog(action: type[Action], request: Request, error: BaseException | N
     hidden = {each.name: each.value for each in fields if each.input is None}
     command = incomplete = ""
     try:
-        command = _command_line(action.parse(request.parameters))
+        command = request.clients.command_prefix + _command_line(action.parse(request.parameters))
     except EXPECTED_ERRORS as invalid:
         incomplete = describe(invalid)
     html = render(
@@ -67,16 +66,22 @@ def show_dialog(action: type[Action], request: Request, error: BaseException | N
     return HTMLResponse(html)
 
 
-def run_action(action: type[Action], request: Request) -> Response:
-    """Run an action. Return its outcome as JSON, or its dialog with the reason why it has failed."""
+def run_action(action: type[Action], request: Request, client: str = "") -> Response:
+    """Run an action for the browser at `client`. Return its outcome as JSON, or its dialog with the reason why it has failed."""
+    outcome = "error"
     try:
         if action.WARNING and not request.parameters.get(CONFIRMED):
             raise InputError("this action must be confirmed")
         done = action.parse(request.parameters).run(request)
+        outcome = "done"
     except EXPECTED_ERRORS as error:
+        outcome = classify(error).name.lower()
         return show_dialog(action, request, error)
     finally:
         request.cache.outdate()
+        user = request.clients.profile.user if request.clients.profile else "anonymous"
+        name = request.path.rpartition("/")[2]
+        audit.record("action", user, client, action=name, outcome=outcome, **audit.subjects(request.parameters))
     return JSONResponse(done._asdict())
 
 

@@ -16,6 +16,7 @@ const BUTTONS = {
   "[data-copy]": (button) => navigator.clipboard.writeText(button.previousElementSibling.textContent).then(() => toast("Copied.")),
   "#menu-button": (button) => (button.ariaExpanded = String(button.ariaExpanded !== "true")),
   "#theme-button": switchTheme,
+  "#sign-out": signOut,
 };
 
 function switchTheme() {
@@ -35,10 +36,15 @@ async function showOrSave(response, target) {
   URL.revokeObjectURL(href);
 }
 
-async function signIn(form) {
-  const { token, error } = await (await request("/sign-in", form)).json();
+async function signIn(form, fields = form) {
+  const { token, error } = await (await request("/sign-in", fields)).json();
   if (!token) return Object.assign(form.querySelector("[role=alert]"), { textContent: error, hidden: false });
   localStorage.setItem("token", token);
+  await load();
+}
+
+async function signOut() {
+  await request("/sign-out", {}).finally(() => localStorage.removeItem("token"));
   await load();
 }
 
@@ -71,6 +77,13 @@ document.addEventListener("click", async (event) => {
   await (link.hasAttribute("download") ? showOrSave(await request(url)) : navigate(url));
 });
 
+document.addEventListener("change", async ({ target }) => {
+  if (!target.matches("#profile-file") || !target.files.length) return;
+  const profile = await target.files[0].text();
+  target.value = "";
+  await signIn(target.form, { profile });
+});
+
 document.addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
   if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.target.form?.requestSubmit();
@@ -81,5 +94,6 @@ document.addEventListener("keydown", (event) => {
 });
 
 addEventListener("unhandledrejection", (event) => toast(event.reason.message));
+addEventListener("storage", (event) => event.key === "token" && load()); // Another tab has signed in or out.
 addEventListener("popstate", () => location.hash === "#main" || load());
 start();

@@ -2,13 +2,13 @@
 
 const TIMEOUT_MS = 120_000; // longer than any query or action
 
-// Sends a GET, or a POST if there is a form. Throws an Error with a message for the user.
+// Sends a GET, or a POST if there is a form or an object of fields. Throws an Error with a message for the user.
 export async function request(url, form) {
   let response;
   try {
     response = await fetch(url, {
       method: form ? "POST" : "GET",
-      body: form && new URLSearchParams(new FormData(form)),
+      body: form && new URLSearchParams(form instanceof HTMLFormElement ? new FormData(form) : form),
       headers: { "Loggos-Token": localStorage.getItem("token") ?? "none" },
       signal: AbortSignal.timeout(TIMEOUT_MS),
     });
@@ -16,7 +16,13 @@ export async function request(url, form) {
     throw new Error("The console does not respond. Check that its process runs.");
   }
   if (!response.ok) throw new Error(await response.text());
+  showUser(decodeURIComponent(response.headers.get("Loggos-User") ?? ""));
   return response;
+}
+
+function showUser(name) {
+  document.querySelector("#account").hidden = !name;
+  document.querySelector("#account b").textContent = name;
 }
 
 // Returns the element that a response holds, with its times in the browser's zone.

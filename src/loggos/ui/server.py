@@ -1,0 +1,127 @@
+"""Serves the console on a socket, over HTTP or HTTPS."""
+
+from __future__ import annotations
+
+import logging
+import os
+import socket
+import ssl
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Final, NoReturn
+
+import uvicorn
+from starlette.types import ASGIApp
+
+from loggos.base.errors import ConfigError
+from loggos.host.logs import EventLog, capture_logging
+from loggos.node.config import is_host
+from loggos.security.profile import load_profile
+from loggos.security.secrets_directory import SecretsDirectory
+from loggos.security.tls_contexts import NodeContexts, OperatorCertificate
+from loggos.ui.application import Console
+from loggos.ui.sessions import Sessions
+from loggos.ui.settings import Settings
+
+CONNECTIONS_MAX: Final = 600  # six for each of a hundred browsers; further requests get the status 503
+KEEP_ALIVE_S: Final = 30  # longer than any page's refresh
+HEAD_BYTES_MAX: Final = 256 << 10  # a link may hold a whole query
+STOP_S: Final = 1  # for ending the ZooKeeper sessions, which otherwise expire
+_logger = logging.getLogger("loggos.ui")
+
+
+def http_server(application: ASGIApp, tls: ssl.SSLContext | None = None) -> uvicorn.Server:
+    """Return a server for the console's application."""
+    config = uvicorn.Config(
+        application,
+        http="h11",  # With httptools, uvicorn does not limit the size of the headers.
+        h11_max_incomplete_event_size=HEAD_BYTES_MAX,
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        access_log=False,
+        proxy_headers=False,  # A client must not choose the address that is checked and logged.
+        server_header=False,
+        limit_concurrency=CONNECTIONS_MAX,
+        timeout_keep_alive=KEEP_ALIVE_S,
+        timeout_graceful_shutdown=STOP_S,
+    )
+    config.load()
+    config.ssl = tls
+    return uvicorn.Server(config)
+
+
+def tls_context(settings: Settings) -> ssl.SSLContext | None:
+    """Return a context that gives each connection the current certificate, or None for plain HTTP. Raises ConfigError."""
+    if not settings.certificate and not settings.secrets:
+        return None
+    current = _certificate_source(settings)
+
+    def choose(connection: ssl.SSLSocket | ssl.SSLObject, *_: object) -> None:
+        connection.context = current()
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.options = current().options
+    context.num_tickets = 0
+    context.sni_callback = choose  # OpenSSL calls it also for a client that sends no name.
+    return context
+
+
+def _certificate_source(settings: Settings) -> Callable[[], ssl.SSLContext]:
+    if not settings.certificate:
+        contexts = NodeContexts(SecretsDirectory(settings.secrets), settings.node, [*filter(is_host, settings.names)], time.time)
+        return lambda: contexts.current().for_clients
+    operator = OperatorCertificate(settings.certificate, settings.key, "", time.time)
+
+    def current() -> ssl.SSLContext:
+        operator.refresh()
+        return operator.context
+
+    return current
+
+
+def _ca_source(settings: Settings) -> Callable[[], str] | str:
+    """Return what reads the cluster's current CA certificates, or "" for a cluster without users."""
+    if not settings.profile:
+        return SecretsDirectory(settings.secrets).ca_bundle if settings.secrets else ""
+    ca = load_profile(settings.profile).ca
+
+    def current() -> str:
+        nonlocal ca
+        try:
+            ca = load_profile(settings.profile).ca
+        except ConfigError as error:
+            _logger.warning("the previous CA stays in use", {"why": str(error)})
+        return ca
+
+    return current
+
+
+def serve(settings: Settings, listener: socket.socket, stop: threading.Event, announce: Callable[[], None]) -> NoReturn:
+    """Serve until `stop` is set, and then end the process without waiting for calls that hang. Raises ConfigError."""
+    for name in [name for name in os.environ if name.startswith("LOGGOS_")]:
+        del os.environ[name]  # No client may fall back to this process's profile, cluster or task (S10).
+    sessions = Sessions(settings.hosts, settings.consoles, _ca_source(settings))
+    server = http_server(Console(sessions, settings.names).application(), tls_context(settings))
+
+    def end_process() -> None:
+        stop.wait()
+        farewell = threading.Thread(target=sessions.close, daemon=True)
+        farewell.start()
+        farewell.join(STOP_S)
+        os._exit(0)
+
+    with open(os.devnull, "w") as nowhere, closing(sessions):
+        log = EventLog(Path(settings.log), None, nowhere) if settings.log else EventLog(None, None, sys.stderr)
+        with capture_logging(log, time.monotonic):
+            threading.Thread(target=end_process, daemon=True).start()
+            # In the main thread, uvicorn would take over the signals.
+            serving = threading.Thread(target=server.run, args=([listener],), daemon=True)
+            serving.start()
+            announce()
+            serving.join()
+    raise SystemExit(1)  # The thread has printed its error.

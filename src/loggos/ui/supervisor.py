@@ -1,0 +1,108 @@
+"""Runs a console for `loggos up` or for a node, as systemd's socket activation would.
+
+The parent holds the listening socket, and starts the console's process when a browser connects. So the URL works at once, a
+console that nobody opens costs nothing, and one that has died is started again by the next request. Parent and child each hold
+one end of a socket pair, the lifeline, and notice the other's exit as its end of file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from loggos.host.signals import describe_exit_code
+from loggos.ui.settings import Settings
+
+STOP_TIMEOUT_S: Final = 2.0  # longer than the console takes to end its sessions
+
+
+class ConsoleSupervisor:
+    """Owns a console's socket and process. Call `handle` whenever `fileno` is readable, or else `attach` it to an event loop."""
+
+    def __init__(self, listener: socket.socket, settings: Settings, notify: Callable[[str], None]) -> None:
+        self._listener = listener
+        self._settings = settings
+        self._notify = notify
+        self._process: subprocess.Popen[bytes] | None = None
+        self._watched = listener  # or the lifeline, while there is a process
+        self._loop: asyncio.AbstractEventLoop | None = None
+        listener.setblocking(False)
+
+    def fileno(self) -> int:
+        """Return the descriptor to watch, which `handle` changes."""
+        return self._watched.fileno()
+
+    def attach(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Let an event loop call `handle`."""
+
+        def on_readable() -> None:
+            loop.remove_reader(self.fileno())
+            self.handle()
+            self.attach(loop)
+
+        self._loop = loop
+        loop.add_reader(self.fileno(), on_readable)
+
+    def handle(self) -> None:
+        """Start the process because a connection waits, or report that the process has exited."""
+        if self._process is None:
+            self._start()
+            return
+        code = self._process.wait()
+        self._process = None
+        self._watched.close()
+        self._watched = self._listener
+        self._notify(f"the console has ended: {describe_exit_code(code)}; the next request starts it again")
+        if code > 0:
+            self._reject_waiting()
+
+    def _start(self) -> None:
+        from loggos.host.processes import child_environment  # imported late, so that a start does not load psutil
+
+        listener = self._listener.fileno()
+        command = [sys.executable, "-P", "-m", "loggos.ui.child", str(listener), msgspec.json.encode(self._settings).decode()]
+        try:
+            lifeline, childs_end = socket.socketpair()
+            with childs_end:
+                self._process = subprocess.Popen(
+                    command,
+                    stdin=childs_end.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    env=child_environment(),
+                    pass_fds=[listener],
+                    start_new_session=True,  # Ctrl-C is for the parent.
+                )
+            self._watched = lifeline
+        except OSError as error:
+            self._notify(f"cannot start the console: {error.strerror}")
+            self._reject_waiting()
+
+    def _reject_waiting(self) -> None:
+        """Close the connections that wait, which would start a failing console over and over."""
+        with suppress(OSError):
+            for _ in range(socket.SOMAXCONN):
+                self._listener.accept()[0].close()
+
+    def close_sockets(self) -> None:
+        """Close this process's sockets. A forked process must call this, or the console could outlive its parent."""
+        self._watched.close()
+        self._listener.close()
+
+    def stop(self) -> None:
+        """End the process, and free the port."""
+        if self._loop is not None:
+            self._loop.remove_reader(self.fileno())
+        if self._process is not None:
+            self._process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(STOP_TIMEOUT_S)
+            self._process.kill()
+            self._process.wait()
+        self.close_sockets()
