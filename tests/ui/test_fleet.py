@@ -94,6 +94,8 @@ def test_a_viewer_sees_only_some_workloads_and_changes_none(live, tab_of, tmp_pa
     before = status(live, "own-web")
     tab.visit("/services/revisions", name="own-web")
     outcomes = [tab.act("scale", replicas=3), tab.act("revert"), tab.act("stop")]
+    tab.visit("/nodes/show", id=1)
+    outcomes.append(tab.act("drain"))
     tab.visit("/tasks/show", name="own-task")
     assert all(each.startswith("denied") for each in (*outcomes, tab.act("start-run")))
     assert all(status(live, "own-web")[key] == before[key] for key in ("state", "revision", "wanted"))

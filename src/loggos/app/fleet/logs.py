@@ -23,11 +23,16 @@ def read_logs(api: FleetClient, name: str, cursor: LogCursor | None = None, *, r
 
 
 def last_lines(api: FleetClient, name: str, task: int) -> list[str]:
-    """Return the end of a task's standard error, or else of its output. It is empty if the user may not read that."""
+    """Return the result of `read_excerpt`, or nothing if the user may not read it."""
     try:
-        logs = read_logs(api, name, task=task, tail_bytes=_EXCERPT_BYTES)
+        return read_excerpt(api, name, task)
     except AdminError:
         return []
+
+
+def read_excerpt(api: FleetClient, name: str, task: int) -> list[str]:
+    """Return the end of a task's standard error, or else of its output. Raises what `FleetClient.call` raises."""
+    logs = read_logs(api, name, task=task, tail_bytes=_EXCERPT_BYTES)
     if not logs.output:
         return []
     output = min(logs.output, key=lambda each: each.stream != "stderr")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -34,12 +35,12 @@ class Node:
     @property
     def name(self) -> str:
         """The node's name in a heading."""
-        return f"Node {self.id}" if self.id else f"The node at {self.address}"
+        return f"Node {self.id}"
 
     @property
     def url(self) -> str:
         """The node's page."""
-        return link("/nodes/show", id=self.id) if self.id else "/nodes"
+        return link("/nodes/show", id=self.id)
 
     @property
     def idle_processes(self) -> list[str]:
@@ -75,11 +76,11 @@ def _read_page(clients: Clients, path: str, console: str) -> Any:
 def nodes_of(request: Request) -> list[Node]:
     """Return all nodes, also those that are down."""
     known = request.read("Nodes", Clients.nodes)
-    for each in known:
-        request.prefetch(_read_page, "/status", each.console)
     request.prefetch(read_use, age_s=USE_AGE_S)
+    request.prefetch(_read_members, age_s=MEMBERS_AGE_S)
+    with ThreadPoolExecutor(len(known), "probe") as threads:  # A node that hangs must not make the others look silent.
+        nodes = list(threads.map(lambda each: _probe(request, Node(each.id, each.zookeeper), each.console), known))
     members = apart(request).read_optional("Members", _read_members, age_s=MEMBERS_AGE_S) or {}  # The admin API may be off.
-    nodes = [_probe(request, Node(each.id, each.zookeeper or each.console), each.console) for each in known]
     use = request.read_optional(USE, read_use, age_s=USE_AGE_S)
     connected = {peer["node"] for node in nodes for peer in node.status.get("members", ()) if peer["is_connected"]}
     for node in nodes:

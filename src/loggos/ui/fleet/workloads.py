@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from loggos.app.fleet.logs import last_lines
+from loggos.app.fleet.logs import read_excerpt
 from loggos.fleet.api.settings import minor_settings_of, settings_of
 from loggos.fleet.api.views import Details, RevisionDetails, Status, TaskView
 from loggos.ui.area import View
@@ -40,7 +40,7 @@ def _read_revisions(clients: Clients, status: Status) -> list[RevisionDetails]:
 
 def _read_excerpt(clients: Clients, name: str, task: int) -> list[str]:
     with clients.fleet() as fleet:
-        return last_lines(fleet, name, task)
+        return read_excerpt(fleet, name, task)
 
 
 def _matching(request: Request, *kinds: str) -> list[Status]:
