@@ -20,6 +20,7 @@ CONCAT_SOURCES_MAX: Final = 1_000  # One log entry removes them all.
 EXTENTS_MAX: Final = 16_384  # per file: one log entry releases them all. HDFS allows 10,000 blocks.
 SWEEP_ITEMS: Final = 1_000  # items of a deleted tree that one log entry releases, in about 4 ms
 LISTING_ENTRIES: Final = 1_000  # per page, as in HDFS
+BLOCKS_LISTED_MAX: Final = 50  # of one file in a response of GETREPLICAS, which is a page of the console
 FSCK_LISTED_MAX: Final = 1_000  # missing blocks listed in one response
 DIFF_ENTRIES_MAX: Final = 1_000_000  # per snapshot diff, which is held in memory to detect renames
 

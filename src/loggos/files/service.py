@@ -10,6 +10,7 @@ from typing import ClassVar
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.files.batching import ReadBarriers
 from loggos.files.blocks import extents
+from loggos.files.blocks.statistics import BlockStatistics
 from loggos.files.blocks.table_rows import Block
 from loggos.files.change_sender import NO_QUORUM, ChangeSender
 from loggos.files.commands import Caller
@@ -58,6 +59,8 @@ class FileService:
         self.merging_appends: set[int] = set()  # the ids of the files whose appends are being merged
         self.repacking = asyncio.Lock()  # held while files are moved out of blocks
         self.packers: dict[int, SmallFilePacker] = {}
+        self.under_replicated: dict[int, int] = {}  # the block reconciler maintains these two
+        self.statistics = BlockStatistics(self.node)
 
     def packer(self, replication: int) -> SmallFilePacker:
         """Return the writer that stores many small files of this replication factor together in shared blocks."""

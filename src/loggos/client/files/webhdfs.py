@@ -28,7 +28,7 @@ FileStatus = dict[str, Any]  # WebHDFS's FileStatus object
 _METHODS: Final = {"APPEND": "POST", "CONCAT": "POST", "TRUNCATE": "POST", "DELETE": "DELETE", "DELETESNAPSHOT": "DELETE"}
 _REDIRECTED: Final = ("CREATE", "APPEND", "OPEN", "GETFILECHECKSUM")
 _SCANS: Final = ("GETFILECHECKSUM", "GETSNAPSHOTDIFF", "FSCK")
-_LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "SETNODE", "SCRUB", "BALANCE")
+_LOGGOS_ONLY: Final = ("FSCK", "GETNODES", "GETSTORAGE", "GETREPLICAS", "SETNODE", "SCRUB", "BALANCE")
 
 
 @dataclass(frozen=True, slots=True)

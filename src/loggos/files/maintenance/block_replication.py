@@ -19,7 +19,6 @@ from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import Index
 from loggos.base.state_machine import Command
 from loggos.files.blocks import placement
-from loggos.files.blocks.statistics import BlockStatistics
 from loggos.files.blocks.table_rows import Block
 from loggos.files.commands import JoinStore, ReplicaCopied, SealBlock, SetFilling, SetFull, TrimReplicas
 from loggos.files.context import paced
@@ -56,8 +55,8 @@ class BlockReconciler(BaseLogListener):
         self._stores = files.machine.blocks.stores
         self._changed = self._blocks.watch()
         self._stores_changed = self._stores.watch()
-        self.under_replicated: dict[int, int] = {}
-        self.statistics = BlockStatistics(files.node)
+        self.under_replicated = files.under_replicated
+        self.statistics = files.statistics
         self._epoch = 0  # the epoch in which this process has joined
         self._must_join = asyncio.Event()
         self._down_since_s: dict[int, float] = {}
@@ -131,6 +130,8 @@ class BlockReconciler(BaseLogListener):
             async for block_id in paced(self._blocks_to_check()):
                 if (change := self._reconcile(block_id)) is not None:
                     last = files.sender.send(change)
+            files.peers.status.replicas = len(self._block_store.held)
+            files.peers.status.replica_bytes = self.statistics.used_bytes
             self._fetch_more()
             await self._delete_garbage()
             if last is not None:

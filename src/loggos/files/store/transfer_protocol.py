@@ -81,6 +81,8 @@ class DataNodeStatus(msgspec.Struct, rename="camel"):
     damage_found: int = 0
     repaired: int = 0
     compaction_free: int = 0
+    replicas: int = 0
+    replica_bytes: int = 0
 
 
 class BlockRequestError(LoggosError):

@@ -85,6 +85,7 @@ async def fsck(call: WebHdfsCall) -> HttpResponse:
     """FSCK: report the under-replicated blocks of a subtree, and the missing ones, of which no live node has an intact replica.
 
     This reads only the metadata on the log, which the block scanner and readers keep accurate by reporting corrupt replicas.
+    With `affected`, it also lists the first files that have each kind of unhealthy block.
     """
     top = await call.require_inode()
     blocks = call.machine.blocks
@@ -92,6 +93,7 @@ async def fsck(call: WebHdfsCall) -> HttpResponse:
     under_replicated: set[int] = set()  # the blocks that have too few replicas for a file in this subtree
     counts = {"damagedReplicas": 0, "missingFiles": 0}
     missing: list[dict[str, object]] = []
+    affected: dict[str, list[str]] = {"missing": [], "corrupt": [], "underReplicated": []} if call.flag("affected") else {}
     async for path, node in paced(traversal.descendants(call.machine.tree, call.path, top)):
         if isinstance(node, Directory):
             checks.check_access(call.by, node, path, checks.READ | checks.EXECUTE)
@@ -104,11 +106,16 @@ async def fsck(call: WebHdfsCall) -> HttpResponse:
         if lost := [{"path": path, "block": number} for number in own if not live[number]]:
             counts["missingFiles"] += 1
             missing += lost[: FSCK_LISTED_MAX - len(missing)]
+        if affected:
+            is_corrupt = any(blocks.all[number].damaged for number in own)
+            is_under_replicated = any(0 < live[number] < node.replication for number in own)
+            for kind, applies in (("missing", bool(lost)), ("corrupt", is_corrupt), ("underReplicated", is_under_replicated)):
+                if applies and len(affected[kind]) < FSCK_LISTED_MAX:
+                    affected[kind].append(path)
     sums = usage(top)
     sizes = {"files": sums.files, "folders": sums.folders, "bytes": sums.length, "blocks": len(live)}
-    return json(
-        {"Fsck": {"healthy": not missing, **sizes, "underReplicated": len(under_replicated), **counts, "missing": missing}}
-    )
+    report = {"healthy": not missing, **sizes, "underReplicated": len(under_replicated), **counts, "missing": missing}
+    return json({"Fsck": {**report, "affected": affected} if affected else report})
 
 
 async def set_node(call: WebHdfsCall) -> HttpResponse:

@@ -38,7 +38,7 @@ async def file_status(call: WebHdfsCall) -> HttpResponse:
     return json({"FileStatus": fields})
 
 
-def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonObject]]:
+def _page(call: WebHdfsCall, after: str, count: int = LISTING_ENTRIES) -> tuple[Inode, list[json_objects.JsonObject]]:
     """Return the inode at the request's path, and the FileStatus objects of one page of its listing after the name `after`."""
     node = call.lookup()
     if node is None:
@@ -47,7 +47,7 @@ def _page(call: WebHdfsCall, after: str) -> tuple[Inode, list[json_objects.JsonO
         return node, [_status(call, node)]
     checks.check_access(call.by, node, call.path, checks.READ | checks.EXECUTE)
     is_filtered = call.session is not None and _is_filtered(call)
-    entries = _visible_page(call, node, after) if is_filtered else _listing_source(call).page(node, after, LISTING_ENTRIES)
+    entries = _visible_page(call, node, after, count) if is_filtered else _listing_source(call).page(node, after, count)
     return node, [_status(call, each, name) for name, each in entries]
 
 
@@ -55,7 +55,7 @@ def _is_filtered(call: WebHdfsCall) -> bool:
     return call.grants is not None and _listing_source(call) is call.machine.tree
 
 
-def _visible_page(call: WebHdfsCall, directory: Directory, after: str) -> list[tuple[str, Inode]]:
+def _visible_page(call: WebHdfsCall, directory: Directory, after: str, count: int) -> list[tuple[str, Inode]]:
     """Return a page of (name, inode) pairs of `directory` after the name `after`, without those that the user's grants hide."""
     assert call.grants is not None
     names, is_allowlist = call.grants.listing_filter(call.path)
@@ -63,9 +63,9 @@ def _visible_page(call: WebHdfsCall, directory: Directory, after: str) -> list[t
         find = call.machine.snapshots.find
         later = [name for name in sorted(names, key=name_prefix) if name_prefix(name) > name_prefix(after)]
         found = [(name, find(call.by, paths.child(call.path, name))) for name in later]
-        return [(name, node) for name, node in found if node is not None][:LISTING_ENTRIES]
-    page = call.machine.tree.page(directory, after, LISTING_ENTRIES + len(names))
-    return [(name, node) for name, node in page if name not in names][:LISTING_ENTRIES]
+        return [(name, node) for name, node in found if node is not None][:count]
+    page = call.machine.tree.page(directory, after, count + len(names))
+    return [(name, node) for name, node in page if name not in names][:count]
 
 
 def _listing_source(call: WebHdfsCall) -> SnapshotManager | InodeTree:
@@ -100,8 +100,9 @@ async def list_status(call: WebHdfsCall) -> HttpResponse:
 async def list_batch(call: WebHdfsCall) -> HttpResponse:
     """LISTSTATUS_BATCH: return one page of a listing, and the number of remaining entries."""
     await call.files.read_barrier()
-    node, page = _page(call, call.text("startafter"))
-    is_last = not page or (len(page) < LISTING_ENTRIES and _is_filtered(call))  # Hidden entries may remain.
+    count = call.number("limit", LISTING_ENTRIES, 1, LISTING_ENTRIES)  # an extension
+    node, page = _page(call, call.text("startafter"), count)
+    is_last = not page or (len(page) < count and _is_filtered(call))  # Hidden entries may remain.
     left = _listing_source(call).count_after(node, page[-1]["pathSuffix"]) if isinstance(node, Directory) and not is_last else 0
     return json({"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": page}}, "remainingEntries": left}})
 

@@ -19,6 +19,7 @@ from loggos.files.service import FileService
 from loggos.files.webhdfs import (
     admin,
     attributes,
+    block_health,
     open_create_append,
     read_operations,
     snapshots,
@@ -44,7 +45,7 @@ from loggos.node.origin_check import OriginCheck
 logger = logging.getLogger(__name__)
 
 OPERATIONS: Final[Operations] = {
-    **read_operations.OPERATIONS, **write_operations.OPERATIONS, **open_create_append.OPERATIONS,
+    **read_operations.OPERATIONS, **write_operations.OPERATIONS, **open_create_append.OPERATIONS, **block_health.OPERATIONS,
     **attributes.OPERATIONS, **snapshots.OPERATIONS, **admin.OPERATIONS, **tokens.OPERATIONS, **unsupported.OPERATIONS,
 }  # fmt: skip
 _METHODS: Final = "HEAD, DELETE, POST, GET, OPTIONS, PUT"
