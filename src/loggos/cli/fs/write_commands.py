@@ -15,6 +15,7 @@ from loggos.cli.fs.app import Paths, Recursive, fs_command
 from loggos.cli.fs.copy_commands import Sources, Target, cluster_targets
 from loggos.cli.fs.shell import FsShell, is_directory, parse_number
 from loggos.client.files.errors import os_error
+from loggos.client.files.trash import discard, trash_root
 from loggos.client.files.webhdfs import FileStatus
 
 _CHANGE: Final = "Create, move and delete"
@@ -77,19 +78,6 @@ def _mv(shell: FsShell, sources: Sources, target: Target) -> None:
             shell.fs.rename_atomically(source, destination)
 
 
-def _move_to_trash(shell: FsShell, path: str, trash: str) -> str:
-    """Move a path into the directory `trash` and return its path there. As in Hadoop, a name that is taken gets a timestamp."""
-    destination = f"{trash}/Current"
-    stamp = str(time.time_ns() // 1_000_000)
-    *directories, name = path[1:].split("/")
-    for directory in directories:
-        destination += f"/{directory}{stamp if shell.fs.isfile(f'{destination}/{directory}') else ''}"
-    shell.api.set("MKDIRS", destination, permission=700)
-    destination += f"/{name}{stamp if shell.fs.exists(f'{destination}/{name}') else ''}"
-    shell.fs.rename_atomically(path, destination)
-    return destination
-
-
 @fs_command("rm", _CHANGE, alias="rmr")
 def _rm(
     shell: FsShell,
@@ -102,17 +90,13 @@ def _rm(
 
     Example: loggos fs rm -r /tmp/scratch
     """
-    uses_trash = not skip_trash and shell.api.get("GETSERVERDEFAULTS")["trashInterval"]
-    trash = shell.api.get("GETTRASHROOT") if uses_trash else ""
+    trash = "" if skip_trash else trash_root(shell.fs)
 
     def remove(path: str, status: FileStatus) -> None:
         if is_directory(status) and not (recursive or shell.name == "rmr"):
             raise os_error(errno.EISDIR, path)
-        if not trash or f"{path}/".startswith(f"{trash}/") or path == "/":
-            shell.api.delete(path, recursive=True)
-            print(f"Deleted {path}")
-        else:
-            print(f"Moved: '{path}' to trash at: {_move_to_trash(shell, path, trash)}")
+        moved = discard(shell.fs, path, trash)
+        print(f"Moved: '{path}' to trash at: {moved}" if moved else f"Deleted {path}")
 
     if wanted := [text for text in paths if not force or shell.glob(text)]:
         shell.for_each(wanted, remove)

@@ -5,19 +5,25 @@ The fleet replaces a task that is lost, and its successor resumes from the job's
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
-import re
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
+from loggos.app.fleet.job_workloads import (
+    WORKERS_SUFFIX,
+    apply_workloads,
+    check_not_running,
+    find_workload,
+    restart_job,
+    start_workloads,
+    workload_name,
+)
 from loggos.base.errors import InputError, LoggosError
 from loggos.base.users import hadoop_user
 from loggos.cli.escaping import escape_controls
@@ -27,7 +33,7 @@ from loggos.cli.fleet.run import follow_run, parsed
 from loggos.cli.framework import current_profile
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Details, Submission
+from loggos.fleet.api.views import Details
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.workloads import Kind, LabelConstraint, SecretRef, Timing, WorkloadSpec
@@ -42,19 +48,8 @@ ATTEMPT_MIB_MIN: Final = 128  # a worker process needs about half of this before
 SCHEDULER_CPU_MILLI: Final = 100  # of a coordinator that leaves all attempts to workers
 SCHEDULER_MIB: Final = 512
 WORKER_RETRIES: Final = 10  # of a worker's task that fails, as when it is killed for its memory
-_NAME_CHARS_MAX: Final = 44  # with a hash and a suffix, this fits the 63 characters of a workload's name
-_WORKERS, _KEY = "-workers", "-key"
-_NOT_FOUND: Final = 404
+_KEY: Final = "-key"
 _PYTHON: Final = ("python", "-P", "-m", "loggos")  # -P, so that a file of the job's folder cannot hide a standard module
-
-
-def workload_name(job: str) -> str:
-    """Return the name of the workload that runs a job. It begins with "job", so one grant covers all jobs."""
-    if re.fullmatch(r"job_[0-9]+_[0-9]+", job) and len(job) <= _NAME_CHARS_MAX:
-        return job
-    plain = job.lower().replace(".", "-")[:_NAME_CHARS_MAX]
-    is_unambiguous = plain == job and not job.endswith(_WORKERS)
-    return f"job-{job}" if is_unambiguous else f"job-{plain}-{hashlib.sha256(job.encode()).hexdigest()[:6]}"
 
 
 def portable_url(url: str, cluster: str) -> str:
@@ -158,7 +153,9 @@ def job_specs(job: str, code: str, options: Sequence[str], room: Reservation) ->
     if not room.workers:
         return [coordinator]
     command = (*_PYTHON, "job", "worker", code, f"--threads={room.slots}", f"--memory-mb={room.memory_mib}")
-    workers = replace(coordinator, name=name + _WORKERS, command=command, count=room.workers, retries=WORKER_RETRIES, parent=name)
+    workers = replace(
+        coordinator, name=name + WORKERS_SUFFIX, command=command, count=room.workers, retries=WORKER_RETRIES, parent=name
+    )
     small = replace(default_resources(), cpu_milli=SCHEDULER_CPU_MILLI, memory_mib=SCHEDULER_MIB)
     # The workers have the lower priority, so that they cannot keep their own coordinator from being placed.
     return [
@@ -175,15 +172,16 @@ def submit(api: FleetClient, job: str, specs: Sequence[WorkloadSpec], folder: Pa
     with closing(LocalBackend()) as local:
         if job in local.jobs():
             raise JobError(f"the job {job} has its state on this machine: choose another --id, or run `loggos job rm {job}`")
-    _check_not_running(api, job)
-    _apply(api, [replace(spec, secrets=()) for spec in specs], is_dry_run=True)  # a refusal should come before the upload
+    check_not_running(api, job)
+    # A refusal should come before the upload.
+    apply_workloads(api, [replace(spec, secrets=()) for spec in specs], OUTAGE_S, is_dry_run=True)
     code = upload_folder(folder, api, report=warn) if folder is not None else None
     secret = specs[0].secrets[0].name
     api.call("secret.set", retry_s=OUTAGE_S, name=secret, value=job_key(job), is_temporary=True)
     with closing(LocalBackend()) as local:
         local.remember_cluster(job, api.cluster)
     try:
-        _start(api, [replace(spec, code=code) for spec in specs])
+        start_workloads(api, [replace(spec, code=code) for spec in specs], OUTAGE_S)
     except (AdminError, InputError):
         with suppress(LoggosError):
             api.call("secret.remove", name=secret)
@@ -196,52 +194,8 @@ def retry(job: str, cluster: str, options: Sequence[str]) -> int:
     `options` are for `loggos job run`, and override those that it had.
     """
     with FleetClient(cluster, current_profile()) as api:
-        _restart(api, job, options)
+        restart_job(api, job, options, OUTAGE_S)
         return follow(api, job)
-
-
-def _restart(api: FleetClient, job: str, options: Sequence[str]) -> None:
-    _check_not_running(api, job)
-    name = workload_name(job)
-    coordinator, workers = find_workload(api, name), find_workload(api, name + _WORKERS)
-    has_workers = coordinator is not None and coordinator.spec.needs_port
-    if coordinator is None or (has_workers and workers is None):
-        raise JobError(f"the fleet has dropped the code of job {job}: resume it with `loggos job submit … --id {job}`")
-    replaced = {"--json", *(option.partition("=")[0] for option in options)}
-    command = (*(word for word in coordinator.spec.command if word.partition("=")[0] not in replaced), *options)
-    _start(api, [replace(coordinator.spec, command=command), *([workers.spec] if workers and has_workers else [])])
-
-
-def find_workload(api: FleetClient, name: str) -> Details | None:
-    """Return the state of a workload, or None if the fleet has none of that name."""
-    try:
-        return msgspec.convert(api.call("fleet.show", name=name), Details)
-    except AdminError as error:
-        if error.status != _NOT_FOUND:
-            raise
-    return None
-
-
-def _check_not_running(api: FleetClient, job: str) -> None:
-    found = find_workload(api, workload_name(job))
-    if found is not None and any(run.exit_code is None for run in found.runs):
-        raise JobError(f"the job {job} is running: follow it with `loggos fleet logs -f {found.spec.name}`, or kill it")
-
-
-def _start(api: FleetClient, specs: Sequence[WorkloadSpec]) -> None:
-    for spec in specs:  # applying an unchanged specification starts a run only if the workload is stopped
-        if find_workload(api, spec.name) is not None:
-            api.call("fleet.stop", retry_s=OUTAGE_S, name=spec.name)
-    _apply(api, specs, is_dry_run=False)
-
-
-def _apply(api: FleetClient, specs: Sequence[WorkloadSpec], *, is_dry_run: bool) -> None:
-    if is_dry_run:
-        result = api.call_through_election("fleet.apply", specs=specs, is_dry_run=True)
-    else:
-        result = api.call("fleet.apply", retry_s=OUTAGE_S, specs=specs)
-    for refusal in msgspec.convert(result, Submission).refusals:
-        raise InputError(f"--{refusal.key}: {refusal.reason}")
 
 
 def follow(api: FleetClient, job: str, *, is_detached: bool = False, as_json: bool = False) -> int:

@@ -37,52 +37,17 @@ class LedgerAccessError(JobError):
     """The exception for denied access to the znodes that store a job's progress, such as those of another user's job."""
 
 
-class ClusterBackend:
-    """A store that keeps the progress logs of jobs in ZooKeeper znodes, so that a stopped job can be resumed.
+class SessionBackend:
+    """A store for the progress logs of jobs that uses a session of its caller. A request is retried for `timeout_s`."""
 
-    A request is retried for CLUSTER_TIMEOUT_S seconds, and then raises JobError. `profile`, or else $LOGGOS_PROFILE, supplies the
-    TLS settings and credentials for a secured cluster.
-    """
-
-    def __init__(self, cluster: str, connect_s: float = 10, profile: Profile | Path | str | None = None) -> None:
+    def __init__(self, client: KazooClient, cluster: str, profile: Profile | None, timeout_s: float) -> None:
+        self._client = client
+        self._timeout_s = timeout_s
         self.cluster = cluster
         self._running: tuple[str, object] | None = None  # the job, and the session of its ephemeral znode
-        self._profile = find_profile(profile)
+        self._profile = profile
         self._acl: tuple[str, list[ACL]] | None = None  # the job that was last written to, and the ACL of its znode
         self._is_refused = False
-        options = kazoo_options(self._profile) if self._profile else {"auth_data": task_auth(cluster)}
-        try:
-            self._client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET, **options)
-        except ValueError:
-            raise self._unreachable() from None
-        self._client.add_listener(self._on_state_change)
-        try:
-            self._connect(connect_s)
-        except BaseException:
-            self.close()
-            raise
-
-    def _connect(self, timeout_s: float) -> None:
-        """Wait for the first connection. Raises JobError after `timeout_s`, or as soon as the cluster refuses this client."""
-        admission = AdmissionCheck(self._client, self._profile)
-        began_s = time.monotonic()
-        connected = self._client.start_async()
-        for at_s in check_times(timeout_s):
-            if connected.wait(began_s + at_s - time.monotonic()):
-                return
-            self._check_not_refused()
-            if refusal := admission.refusal(is_last=at_s == timeout_s):
-                raise JobError(f"cannot connect to {self.cluster}: {refusal}")
-        raise self._unreachable()
-
-    def _unreachable(self) -> JobError:
-        return JobError(
-            f"cannot connect to a cluster at {self.cluster}: start one with `loggos up`, or name yours with --cluster"
-        )
-
-    def _on_state_change(self, _: str) -> None:
-        # kazoo closes after AuthFailed, and from then on reports only that it is closed.
-        self._is_refused |= self._client.client_state == KeeperState.AUTH_FAILED
 
     def _check_not_refused(self) -> None:
         if self._is_refused and (task := own_task(self.cluster)):
@@ -92,7 +57,7 @@ class ClusterBackend:
             raise JobError(f"{what}: check the profile, or ask for `loggos user rotate`") from None
 
     def _call(self, request: Callable[..., Any], *given: Any, **named: Any) -> Any:
-        until_s = time.monotonic() + CLUSTER_TIMEOUT_S
+        until_s = time.monotonic() + self._timeout_s
         while (left_s := until_s - time.monotonic()) > 0:
             try:
                 return request(*given, **named).get(timeout=left_s)
@@ -109,7 +74,7 @@ class ClusterBackend:
                 raise JobError(
                     f"the cluster rejected a request for {given[0]} ({type(error).__name__}): check its ACL and disks"
                 ) from None
-        raise JobError(f"the cluster at {self.cluster} has not responded for {CLUSTER_TIMEOUT_S:.0f} s: check its nodes")
+        raise JobError(f"the cluster at {self.cluster} has not responded for {self._timeout_s:.0f} s: check its nodes")
 
     def _children(self, path: str) -> list[str]:
         try:
@@ -219,6 +184,55 @@ class ClusterBackend:
             if line.startswith("kafka="):
                 return str(line.removeprefix("kafka="))
         raise JobError(f"the cluster at {self.cluster} serves no topics: name brokers, as in kafka://HOST:9092/NAME")
+
+    def close(self) -> None:
+        """Leave the session open, because it belongs to the caller."""
+
+
+class ClusterBackend(SessionBackend):
+    """A store that keeps the progress logs of jobs in ZooKeeper znodes, so that a stopped job can be resumed.
+
+    A request is retried for CLUSTER_TIMEOUT_S seconds, and then raises JobError. `profile`, or else $LOGGOS_PROFILE, supplies the
+    TLS settings and credentials for a secured cluster.
+    """
+
+    def __init__(self, cluster: str, connect_s: float = 10, profile: Profile | Path | str | None = None) -> None:
+        self.cluster = cluster
+        found = find_profile(profile)
+        options = kazoo_options(found) if found else {"auth_data": task_auth(cluster)}
+        try:
+            client = KazooClient(cluster, connection_retry={"max_tries": -1, "max_delay": 1}, logger=_QUIET, **options)
+        except ValueError:
+            raise self._unreachable() from None
+        super().__init__(client, cluster, found, CLUSTER_TIMEOUT_S)
+        self._client.add_listener(self._on_state_change)
+        try:
+            self._connect(connect_s)
+        except BaseException:
+            self.close()
+            raise
+
+    def _connect(self, timeout_s: float) -> None:
+        """Wait for the first connection. Raises JobError after `timeout_s`, or as soon as the cluster refuses this client."""
+        admission = AdmissionCheck(self._client, self._profile)
+        began_s = time.monotonic()
+        connected = self._client.start_async()
+        for at_s in check_times(timeout_s):
+            if connected.wait(began_s + at_s - time.monotonic()):
+                return
+            self._check_not_refused()
+            if refusal := admission.refusal(is_last=at_s == timeout_s):
+                raise JobError(f"cannot connect to {self.cluster}: {refusal}")
+        raise self._unreachable()
+
+    def _unreachable(self) -> JobError:
+        return JobError(
+            f"cannot connect to a cluster at {self.cluster}: start one with `loggos up`, or name yours with --cluster"
+        )
+
+    def _on_state_change(self, _: str) -> None:
+        # kazoo closes after AuthFailed, and from then on reports only that it is closed.
+        self._is_refused |= self._client.client_state == KeeperState.AUTH_FAILED
 
     def close(self) -> None:
         """End the ZooKeeper session."""

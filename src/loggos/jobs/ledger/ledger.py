@@ -86,6 +86,14 @@ def job_key(job: str) -> bytes:
     return delivered_key() if is_submitted(job) else hmac.digest(signing_key(), job.encode(), "sha256")
 
 
+def decode_entry(job: str, data: bytes) -> LedgerEntry:
+    """Return a stored entry without checking its signature. Entries are plain data, so this runs no code. Raises JobError."""
+    try:
+        return _DECODER.decode(data[frames.SIGNATURE_BYTES :])
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise JobError(f"an entry of the job {job} cannot be read ({error}): use the release that ran it") from None
+
+
 class Ledger:
     """Reads and appends to the durable log of one job's progress, from which a stopped job is resumed.
 
@@ -93,6 +101,7 @@ class Ledger:
 
     Entries are signed, because they determine which code runs. With `is_trusted`, one that another user signed raises JobError,
     unless it only kills the job. Without `is_trusted`, signatures are not checked, so `state` must only be displayed.
+    Without `has_key`, this user's key is neither read nor created, so a kill is the only entry that may be appended.
     """
 
     STATE: ClassVar[type[JobState]] = JobState
@@ -103,13 +112,14 @@ class Ledger:
         job: str,
         *,
         is_trusted: bool = True,
+        has_key: bool = True,
         on_entry: Callable[[LedgerEntry, JobState], None] = lambda entry, state: None,
     ) -> None:
         self.backend = backend
         self.job = job
         self._is_trusted = is_trusted
         self._on_entry = on_entry
-        self.secret = job_key(job)
+        self.secret = job_key(job) if has_key else b""
         self.state = self.STATE()
         self.length = 0
         self.catch_up()
@@ -117,10 +127,7 @@ class Ledger:
     def catch_up(self) -> None:
         """Read the entries that other processes have appended to the job's progress log, and apply them to `state`."""
         for data in self.backend.read(self.job, self.length):
-            try:
-                entry = _DECODER.decode(data[frames.SIGNATURE_BYTES :])
-            except msgspec.MsgspecError as error:
-                raise JobError(f"an entry of the job {self.job} cannot be read ({error}): use the release that ran it") from None
+            entry = decode_entry(self.job, data)
             if self._is_trusted and not (isinstance(entry, StatusChanged) and entry.status is JobStatus.KILLED):
                 frames.verify(self.secret, data)
             self.state.apply(entry)
