@@ -1,5 +1,12 @@
 """Lists the pages and actions of this area."""
 
-from loggos.ui.area import Area
+from __future__ import annotations
 
-AREA = Area()
+from loggos.ui.area import Area
+from loggos.ui.jobs import actions, pages
+
+AREA = Area(
+    pages={"/jobs": pages.list_jobs, "/jobs/show": pages.show_job},
+    actions={"retry-job": actions.RetryJob, "kill-job": actions.KillJob, "remove-job": actions.RemoveJob},
+    problems=pages.problems,
+)

@@ -1,0 +1,93 @@
+"""The changes that a user can make to files and folders. A path is always literal, and never a pattern."""
+
+from __future__ import annotations
+
+import posixpath
+from typing import Annotated
+
+from msgspec import Meta
+
+from loggos.client.files.trash import discard, trash_root
+from loggos.files.limits import REPLICATION_MAX
+from loggos.ui.actions import Action, Done, Input
+from loggos.ui.files.paths import absolute
+from loggos.ui.request import Request, link
+
+
+class CreateFolder(Action, frozen=True):
+    """Creates a folder and its missing parents."""
+
+    TITLE = "Create a folder in {parent}"
+    BUTTON = "Create"
+    parent: str
+    name: Annotated[str, Input("Name", "`2026/01` creates both folders")]
+
+    def command(self) -> list[str]:
+        return ["fs", "mkdir", "-p", absolute(self.name, self.parent)]
+
+    def run(self, request: Request) -> Done:
+        path = absolute(self.name, self.parent)
+        request.clients.files.makedirs(path)
+        return Done(f"Created the folder {path}.", link("/files", path=path))
+
+
+class RenamePath(Action, frozen=True):
+    """Renames a file or folder, or moves it into a folder."""
+
+    TITLE = "Rename or move {path}"
+    BUTTON = "Rename"
+    path: str
+    target: Annotated[str, Input("To", "a name, a path, or an existing folder to move it into. Nothing is overwritten")]
+
+    def _target(self) -> str:
+        return absolute(self.target, posixpath.dirname(absolute(self.path)))
+
+    def command(self) -> list[str]:
+        return ["fs", "mv", absolute(self.path), self._target()]
+
+    def run(self, request: Request) -> Done:
+        files = request.clients.files
+        path = absolute(self.path)
+        target = self._target()
+        if target != path and files.isdir(target):
+            target = posixpath.join(target, posixpath.basename(path))
+        files.rename_atomically(path, target)
+        return Done(f"Moved {path} to {target}.", link("/files", path=target))
+
+
+class DeletePath(Action, frozen=True):
+    """Deletes a file or a folder, or moves it to the trash."""
+
+    TITLE = "Delete {path}"
+    BUTTON = "Delete"
+    WARNING = "A folder is deleted with everything in it. This cannot be undone, unless the cluster keeps a trash."
+    path: str
+    skip_trash: Annotated[bool, Input("Skip the trash")] = False
+
+    def command(self) -> list[str]:
+        return ["fs", "rm", "-r", *(["-skipTrash"] if self.skip_trash else []), absolute(self.path)]
+
+    def run(self, request: Request) -> Done:
+        files = request.clients.files
+        path = absolute(self.path)
+        moved = discard(files, path, "" if self.skip_trash else trash_root(files))
+        message = f"Moved {path} to {moved}." if moved else f"Deleted {path}."
+        return Done(message, link("/files", path=posixpath.dirname(path)))
+
+
+class SetReplication(Action, frozen=True):
+    """Sets the replication factor of one file."""
+
+    TITLE = "Set the replication of {path}"
+    BUTTON = "Set"
+    path: str
+    replication: Annotated[
+        int, Meta(ge=1, le=REPLICATION_MAX), Input("Replicas", "each needs its own node. With 1, a failed disk loses the file")
+    ]
+
+    def command(self) -> list[str]:
+        return ["fs", "setrep", str(self.replication), absolute(self.path)]
+
+    def run(self, request: Request) -> Done:
+        request.clients.files.set_replication(absolute(self.path), self.replication)
+        return Done(f"Set the replication factor of {self.path} to {self.replication}.")

@@ -1,0 +1,62 @@
+"""Previews of well-formed, malformed and large files."""
+
+import gzip
+import io
+import random
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from loggos.base.errors import InputError
+from loggos.ui.files.parquet_preview import preview_parquet
+from loggos.ui.files.previews import SAMPLE_BYTES, preview_head, preview_tail
+
+
+def preview(name, data):
+    return preview_head(name, data[:SAMPLE_BYTES], is_whole=len(data) <= SAMPLE_BYTES)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize("above", ["", "sep=;\r\n", "Sales\r\n\r\n"])
+def test_csv_is_read_as_spreadsheets_save_it(encoding, above):
+    found = preview("a.CSV.gz", gzip.compress(f'{above}item;price\r\n"café;\r\nhot";1,50\r\ntea;2\r\n'.encode(encoding)))
+    assert found.columns == [("item", ""), ("price", "")]
+    assert found.rows == [["café;\nhot", "1,50"], ["tea", "2"]]
+
+
+def test_uneven_rows_keep_their_cells_and_a_cut_row_is_left_out():
+    found = preview_head("a.csv", b"a,b\n1,2\n3,4,5\n6,7\n8,9", is_whole=False)
+    assert found.rows == [["1", "2", ""], ["3", "4", "5"], ["6", "7", ""]]
+    assert "1 row with more or fewer cells than the header" in found.notes
+
+
+def test_gzip_is_bounded_and_may_have_members_or_damage():
+    assert len(preview("a.gz", gzip.compress(b"a" * 10_000_000)).text) == SAMPLE_BYTES
+    assert preview("a.gz", gzip.compress(b"a") + gzip.compress(b"b")).text == "ab"
+    assert "gzip that ends too early" in preview("a.gz", gzip.compress(b"abc")[:-4]).notes
+    assert preview("a.gz", b"\x1f\x8bnonsense").is_hex
+
+
+def test_json_keeps_its_digits_or_stays_text():
+    assert preview("a.json", b'{"n":1.10}').text == '{\n  "n": 1.10\n}'
+    for text in ("{broken", "[" * 30_000 + "]" * 30_000):
+        assert preview("a.json", text.encode()).text == text
+
+
+def test_a_character_may_be_cut_at_either_end():
+    data = "€€€".encode()
+    assert preview_head("a", data[:4], is_whole=False).text == "€"
+    assert preview_tail(data, data[4:], 4).text == "€"
+
+
+def test_random_bytes_are_shown_as_hex():
+    assert preview("a.csv", random.Random(1).randbytes(5_000)).is_hex
+
+
+def test_parquet_is_clipped_or_rejected():
+    file = io.BytesIO()
+    pq.write_table(pa.table({"text": ["x" * 999] * 99, "list": [[1]] * 99}), file)
+    assert preview_parquet(file).rows == [["x" * 200 + "…", "[1]"]] * 50
+    with pytest.raises(InputError, match="Parquet"):
+        preview_parquet(io.BytesIO(file.getvalue()[:-3]))
