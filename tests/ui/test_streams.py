@@ -1,14 +1,183 @@
-"""The console's pages for topics and consumer groups."""
+"""The console's pages for topics and consumer groups, on a secured cluster."""
+
+from contextlib import closing
+from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, Producer
+from msgspec.structs import replace
 from playwright.sync_api import expect
 
-pytestmark = pytest.mark.process
+from loggos.client import kafka_admin
+from loggos.client.admin_api import AdminClient
+from loggos.protocols.kafka.client import Kafka
+from loggos.security.grants import Grant, Operation, ResourceType
+from loggos.security.kafka_settings import librdkafka_settings
+from loggos.security.profile import load_profile
+from loggos.ui.streams import actions
+from tests.fleet.running import wait_for
+from tests.ui.browser import MARKUP
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+NOON_MS = 1_769_860_800_000  # 2026-01-31 12:00 UTC
 
 
-def test_a_topic_is_created(tab):
-    expect(tab.visit("/topics")).to_contain_text("No topics yet")
-    assert "whole number" in tab.act("create-topic", name="orders", partitions="x")
-    assert tab.act("create-topic", name="orders", partitions=3, command="loggos topic create orders --partitions 3") == "done"
-    expect(tab.main).to_contain_text("orders")
-    tab.check()
+@pytest.fixture(scope="module")
+def kafka(live):
+    with Kafka(live.cluster.kafka, 60, load_profile(live.cluster.profile)) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def settings(live, kafka):
+    return {"bootstrap.servers": live.cluster.kafka, **librdkafka_settings(kafka.profile)}
+
+
+@pytest.fixture(scope="module", autouse=True)
+def orders(kafka, settings):
+    """120 records, one per second, that alternate between three partitions and use every codec."""
+    kafka_admin.create(kafka, "orders", 3, 1, {"retention.ms": "-1"})
+    for index, codec in enumerate(["gzip", "snappy", "lz4", "zstd"]):
+        producer = Producer({**settings, "compression.type": codec})
+        for n in range(30 * index, 30 * index + 30):
+            producer.produce("orders", f'{{"order":{n},"item":"green tea"}}', f"k{n}", n % 3, timestamp=NOON_MS + 1000 * n)
+        assert producer.flush(60) == 0
+    kafka_admin.commit_offsets(kafka, "billing", {("orders", 0): 7})
+
+
+def expect_keys(tab, numbers):
+    expect(tab.main.locator(".record > summary > code")).to_have_text([f"k{n}" for n in numbers])
+
+
+def click(tab, name):
+    tab.main.get_by_role("link", name=name, exact=True).click()
+
+
+def test_a_topic_is_created_changed_and_deleted(tab, kafka):
+    expect(tab.visit("/topics").locator("tr", has_text="orders")).to_contain_text("120")
+    assert "whole number" in tab.act("create-topic", name="new", partitions="x")
+    assert "rejected" in tab.act("create-topic", name=MARKUP)
+    assert tab.act("create-topic", name="new", partitions=2, settings="retention.ms=3600000", command="--partitions 2") == "done"
+    assert tab.act("add-partitions") == "done"
+    assert tab.act("send-record", key="k1", value=MARKUP) == "done"
+    expect(tab.main.locator(".record")).to_contain_text(MARKUP)
+    assert sorted(each["end"] for each in kafka_admin.topic(kafka, "new")["partitions"]) == [0, 0, 1]
+    tab.visit("/topics/settings", name="new")
+    for value, expected in (("7200000", {"retention.ms": "7200000"}), ("", {})):
+        assert tab.act("alter-topic", value=value) == "done"
+        assert kafka_admin.topic(kafka, "new")["settings"] == expected
+    assert tab.act("delete-topic") == "done"
+    expect(tab.visit("/topics/show", name="new")).to_contain_text("no topic new")
+
+
+def test_records_are_paged_sought_and_filtered(tab):
+    tab.visit("/topics/records", name="orders")
+    expect_keys(tab, range(119, 69, -1))
+    for button, numbers in (("Older", range(69, 19, -1)), ("Older", range(19, -1, -1)), ("Newer", range(69, 19, -1))):
+        click(tab, button)
+        expect_keys(tab, numbers)
+    tab.page.fill("[name=time]", "2026-01-31 12:01")
+    tab.page.keyboard.press("Enter")
+    expect_keys(tab, range(60, 110))
+    tab.visit("/topics/records", name="orders", partition=1, offset=38)
+    expect_keys(tab, [115, 118])
+    tab.visit("/topics/records", name="orders", search='ORDER":11')
+    expect_keys(tab, [*range(119, 109, -1), 11])
+    for parameter, message in (("time", "not a time"), ("before", "not a position")):
+        expect(tab.visit("/topics/records", name="orders", **{parameter: MARKUP})).to_contain_text(message)
+
+
+def test_unusual_records_are_shown_safely(tab, kafka, settings):
+    kafka_admin.create(kafka, "odd", 1, 1, {})
+    producer = Producer(settings)
+    huge = b"many words " * 80_000
+    producer.produce("odd", b'{"id":123456789012345678901234567890}', MARKUP, headers=[(MARKUP, MARKUP), ("none", None)])
+    for value in (None, b"", b"\0\xff\x10", huge):
+        producer.produce("odd", value)
+    assert producer.flush(60) == 0
+    rows = tab.visit("/topics/records", name="odd", partition=0, offset=0).locator(".record")
+    expect(rows).to_contain_text(['"id": 123456789012345678901234567890', "tombstone", "empty", "00 ff 10", "the first 16 KiB"])
+    expect(rows.first.locator("dd")).to_have_text([MARKUP, "null"])
+    rows.last.locator("summary").click()
+    with tab.page.expect_download() as download:
+        rows.last.get_by_text("Download value").click()
+    assert Path(download.value.path()).read_bytes() == huge
+
+
+def test_only_committed_records_are_followed(tab, kafka, settings):
+    kafka_admin.create(kafka, "payments", 1, 1, {})
+    tab.visit("/topics/records", name="payments", follow="yes")
+    producer = Producer({**settings, "transactional.id": "payer"})
+    producer.init_transactions(60)
+    for n, end in enumerate([producer.commit_transaction, producer.abort_transaction, producer.commit_transaction, None]):
+        producer.begin_transaction()
+        producer.produce("payments", "paid", f"k{n}")
+        assert producer.flush(60) == 0
+        if end:
+            end(60)
+    expect_keys(tab, [2, 0])
+    expect(tab.visit("/topics/records", name="payments")).to_contain_text("open transaction")
+    expect_keys(tab, [2, 0])
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_group_is_shown_reset_and_deleted(tab, kafka, settings, protocol):
+    name = f"{protocol}/{MARKUP}"
+    kafka_admin.commit_offsets(kafka, name, {("orders", 0): 10})
+    own = {"group.id": name, "client.id": MARKUP, "group.protocol": protocol, "enable.auto.commit": False}
+    with closing(Consumer(settings | own)) as consumer:
+        consumer.subscribe(["orders"])
+        wait_for(lambda: consumer.poll(0.1))
+        expect(tab.visit("/groups/show", name=name)).to_contain_text("orders: 0, 1, 2")
+        expect(tab.main.locator(".tile b").first).to_have_text("30")
+        expect(tab.main.locator("#rebalances")).to_contain_text("joined")
+        assert "it has members" in tab.act("delete-group")
+    assert tab.act("reset-offsets", to="2026-01-31T12:01") == "done"
+    assert kafka_admin.positions(kafka, name) == {("orders", n): 20 for n in range(3)}
+    expect(tab.visit("/topics/groups", name="orders").locator("tr", has_text=name)).to_contain_text("60")
+    click(tab, name)
+    assert tab.act("delete-group") == "done"
+    assert kafka_admin.positions(kafka, name) == {}
+
+
+def test_a_partition_is_explained(tab):
+    expect(tab.visit("/topics/show", name="orders", partition=2).locator("#why")).to_contain_text("Node 1 leads")
+
+
+def test_every_action_needs_its_right(tab, tab_of, kafka, tmp_path):
+    api = AdminClient(kafka.profile.consoles, kafka.profile)
+    replace(kafka.profile, user="viewer", secret=api.call("users/add", name="viewer")["secret"]).save(tmp_path / "viewer.toml")
+    grants = [
+        Grant("user:viewer", ResourceType.TOPIC, "ord", each, True) for each in (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
+    ]
+    api.call("grants/change", add=[*grants, Grant("user:viewer", ResourceType.GROUP, "billing", Operation.DESCRIBE, True)])
+    expect(tab.visit("/topics/acls", name="orders").locator("tr", has_text="viewer")).to_contain_text(["ord*", "ord*"])
+    state = lambda: (kafka_admin.topics(kafka), kafka_admin.topic(kafka, "orders"), kafka_admin.group(kafka, "billing"))
+    before = state()
+    viewer = tab_of(tmp_path / "viewer.toml")
+    expect(viewer.visit("/topics", search="ord").locator("[data-gap]")).to_have_count(0)
+    assert viewer.act("create-topic", name="ordinary").startswith("denied")
+    viewer.visit("/topics/settings", name="orders")
+    for action in ("alter-topic", "add-partitions", "send-record", "delete-topic"):
+        assert viewer.act(action).startswith("denied")
+    expect(viewer.visit("/groups").locator("tbody tr")).to_contain_text(["33"])
+    click(viewer, "billing")
+    assert viewer.act("reset-offsets", to="latest").startswith("denied")
+    assert viewer.act("delete-group").startswith("denied")
+    for page in ("/topics/records", "/topics/download"):
+        expect(viewer.visit(page, name="orders", partition=0, offset=0)).to_contain_text("Permission denied")
+    assert state() == before
+
+
+def test_the_commands_work_with_names_that_look_like_options(live, kafka):
+    live.cli(*actions.CreateTopic(name="-t", partitions=1, replication=1, settings="retention.ms=-1").command())
+    live.cli(*actions.SendRecord(name="-t", key="-k", value="--two\nlines").command())
+    live.cli(*actions.AddPartitions(name="-t", partitions=2).command())
+    live.cli(*actions.AlterTopic(name="-t", setting="retention.ms").command())
+    live.cli(*actions.ResetOffsets(name="-g", topic="-t", to="2999-01-01 00:00").command())
+    assert kafka_admin.topic(kafka, "-t")["settings"] == {}
+    assert kafka_admin.positions(kafka, "-g") == {("-t", 0): 1, ("-t", 1): 0}
+    live.cli(*actions.DeleteGroup(name="-g").command())
+    assert kafka_admin.positions(kafka, "-g") == {}
+    live.cli(*actions.DeleteTopic(name="-t").command())
+    assert "-t" not in [each["topic"] for each in kafka_admin.topics(kafka)]

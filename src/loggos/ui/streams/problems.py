@@ -14,7 +14,7 @@ from loggos.ui.streams.group_reads import ListedGroup, Position, positions_of, r
 from loggos.ui.streams.topic_reads import SLOW_AGE_S, all_topics, explain_partition
 
 TREND_MINUTES: Final = 5  # longer than a rebalance or a deployment takes
-TREND_RANGE: Final = Range(span_s=60 * (TREND_MINUTES + 1), step_s=60, age_s=59)
+TREND_RANGE: Final = Range(span_s=60 * (TREND_MINUTES + 2), step_s=60, age_s=59)  # the current minute may have no sample yet
 LAG_PROBLEMS_MAX: Final = 3  # further groups share one item
 
 

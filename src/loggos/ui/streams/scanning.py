@@ -101,8 +101,8 @@ class Scan:
         return range(reader.unread.start, offsets.stop) if self._is_backward else range(offsets.start, reader.unread.stop)
 
     def _step(self, reader: _Reader) -> None:
-        """Decode a partition's next batch, or skip offsets that have none."""
-        if not reader.fetched:
+        """Decode a partition's next batch, if it has one."""
+        while reader.unread and not reader.fetched:  # the rounds grow with the logarithm of a gap's length
             (self._fetch_backward if self._is_backward else self._fetch_forward)(reader)
         if not reader.fetched:
             return

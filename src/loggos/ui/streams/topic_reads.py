@@ -10,6 +10,7 @@ from urllib.parse import quote
 from loggos.client import kafka_admin
 from loggos.protocols.kafka.client import Kafka, raise_for_error
 from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.topic_config import NO_EFFECT
 from loggos.security.grants import Operation, ResourceType
 from loggos.ui.clients import Clients
 from loggos.ui.failures import EXPECTED_ERRORS, NotFoundError
@@ -146,10 +147,11 @@ def read_sizes(clients: Clients, partitions: tuple[Partition, ...]) -> dict[Part
 
 
 def read_settings(clients: Clients, name: str) -> list[tuple[Any, bool]]:
-    """Return a topic's entries in DescribeConfigs, each with whether the topic sets it. Those that it sets come first."""
+    """Return a topic's own settings and then the defaults that have an effect, each with whether it is the topic's own."""
     with clients.kafka() as kafka:
         entries = [(each, each.config_source == kafka_admin.SET_BY_TOPIC) for each in kafka_admin.topic_configs(kafka, name)]
-    return sorted(entries, key=lambda entry: (not entry[1], entry[0].name))
+    relevant = [(each, is_own) for each, is_own in entries if is_own or not (each.documentation or "").startswith(NO_EFFECT)]
+    return sorted(relevant, key=lambda entry: (not entry[1], entry[0].name))
 
 
 def read_acls(clients: Clients, name: str) -> list[Acl]:

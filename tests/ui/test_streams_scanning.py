@@ -1,0 +1,99 @@
+"""The record viewer's scan and decoding, and the rules for lag, without a cluster."""
+
+import gzip
+import random
+import subprocess
+import sys
+
+import pytest
+
+from loggos.protocols.kafka.codec import put_varint
+from loggos.streams.log.batch_header import CODECS, HEADER_BYTES, BatchHeader
+from loggos.streams.log.compression import compress
+from loggos.ui.streams.fetching import EXPANDED_BYTES_MAX, Batch
+from loggos.ui.streams.group_reads import ListedGroup, Position
+from loggos.ui.streams.payloads import cut
+from loggos.ui.streams.problems import lag_problem, lag_trend
+from loggos.ui.streams.scanning import Scan
+
+
+def batch_of(base, values, time_ms=0, is_hidden=False):
+    """A batch with `values` by offset delta."""
+    body = bytearray()
+    for delta, value in values.items():
+        record = bytearray(2)
+        put_varint(record, 2 * delta)
+        record += bytes([1, 2 * len(value), *value, 0])
+        body += bytes([2 * len(record), *record])
+    header = BatchHeader(base, HEADER_BYTES + len(body), 0, 2, 0, 0, max(values), time_ms, time_ms, -1, -1, -1, len(values))
+    return Batch(header, memoryview(body), is_hidden)
+
+
+def fetch_from(logs):
+    return lambda partition, offset: [each for each in logs[partition] if each.header.end > offset][:2]
+
+
+@pytest.mark.parametrize("budget_bytes", [0, 1 << 30])
+@pytest.mark.parametrize("text", ["", "RARE"])
+@pytest.mark.parametrize("is_backward", [False, True])
+def test_pages_have_each_record_once_despite_gaps_and_unordered_times(is_backward, text, budget_bytes):
+    chance = random.Random(1)
+    logs = {0: [], 1: [], 2: []}
+    expected = []
+    for partition, log in logs.items():
+        for _ in range(20):
+            base = (log[-1].header.end if log else 0) + chance.choice([0, 0, 7, 10**9])
+            deltas = sorted(chance.sample(range(200), chance.choice([1, 5, 130])))
+            values = {delta: chance.choice([b"rare", b"a", b"b"]) for delta in deltas}
+            log.append(batch_of(base, values, chance.randrange(1000), is_hidden=chance.random() < 0.2))
+            if not log[-1].is_hidden:
+                expected += [(partition, base + delta) for delta in deltas if not text or values[delta] == b"rare"]
+    left = {partition: range(log[-1].header.end + 9) for partition, log in logs.items()}
+    seen = []
+    while any(left.values()):
+        found = Scan(fetch_from(logs), text, is_backward=is_backward, budget_bytes=budget_bytes).run(left)
+        assert found.left != left
+        left = found.left
+        seen += [(each.partition, each.offsets.start) for each in found.records]
+    assert sorted(seen[::-1] if is_backward else seen, key=lambda each: each[0]) == expected
+
+
+def test_a_scan_stops_at_its_budget():
+    log = [batch_of(offset, {0: b"a"}) for offset in range(100)]
+    found = Scan(fetch_from([log]), "b", is_backward=False, budget_bytes=10_000).run({0: range(100)})
+    assert 0 < found.left[0].start < 20
+
+
+@pytest.mark.parametrize("codec", range(1, len(CODECS)))
+def test_a_batch_that_expands_too_far_or_is_damaged_becomes_one_row(codec):
+    bodies = [compress(bytes(EXPANDED_BYTES_MAX + 1), codec), gzip.compress(b"\x7e")]
+    log = [Batch(batch_of(n, {0: b""}).header._replace(attributes=codec), memoryview(body)) for n, body in enumerate(bodies)]
+    huge, damaged, good = Scan(fetch_from([[*log, batch_of(2, {0: b"a"})]]), "", is_backward=False).run({0: range(3)}).records
+    assert "more than" in huge.error
+    assert damaged.error
+    assert good.value.head == b"a"
+
+
+def test_payloads_stay_exact_and_bounded():
+    assert cut(b'{"a":1.10,"a":1e400}').render().text == '{\n  "a": 1.10,\n  "a": 1e400\n}'
+    assert cut("éé".encode(), 3).render().text == "é"
+    for depth in (500, 8000):
+        assert len(cut(b"[" * depth + b"]" * depth, 16_000).render().text) == 2 * depth
+
+
+def test_only_lag_that_does_not_fall_is_a_problem():
+    assert [lag_trend(each) for each in ([5] * 6, range(1, 7))] == ["stuck", "growing"]
+    assert not any(lag_trend(each) for each in ([5] * 3, [0] * 6, [5, 6, 7, 6, 8, 9]))
+    running = ListedGroup("billing", "Stable", 1)
+    behind = [Position("orders", 0, 3, range(10))]
+    assert lag_problem(running, "stuck", behind).what == "The lag of group billing is stuck: 7 records"
+    assert lag_problem(running, "stuck", [Position("orders", 0, 9, range(10))]) is None
+    assert lag_problem(running._replace(state="Empty"), "stuck", behind) is None
+    assert "no members" in lag_problem(running._replace(state="Empty"), "growing", behind).cause
+
+
+@pytest.mark.slow
+def test_the_pages_import_no_extra():
+    missing = dict.fromkeys(["confluent_kafka", "cramjam", "numpy", "pyarrow", "duckdb"])
+    program = f"import sys; sys.modules.update({missing}); import loggos.ui.streams.routes"
+    assert subprocess.call([sys.executable, "-c", program]) == 0
