@@ -10,10 +10,14 @@ from playwright.sync_api import expect
 from loggos.app.backup.state_machine import BackupRow
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.grants import make_grants
+from loggos.security.grants import ANONYMOUS
 from loggos.security.profile import Profile, load_profile
 from loggos.testing import start_cluster
 from loggos.ui.admin import member_actions, user_actions
 from loggos.ui.admin.backups import backup_problems
+from loggos.ui.admin.caller import Caller
+from loggos.ui.admin.members import drain_problems
+from loggos.ui.admin.users import security_problems
 from tests.fleet.running import running_fleet, wait_for
 from tests.ui.browser import MARKUP, Tab
 from tests.ui.consoles import running_console
@@ -110,6 +114,14 @@ def test_a_backup_runs_and_fails(tab, api):
     api.call("backup/end", name=name, is_complete=False)
     expect(tab.main).to_contain_text("The last backup failed")
     tab.check()
+
+
+def test_a_blocked_drain_and_mixed_mode_are_problems():
+    moving = {"is_draining": True, "blockers": [], "can_remove": False}
+    [problem] = drain_problems({1: moving, 2: {**moving, "blockers": ["node 3 is down"]}})
+    assert (problem.cause, problem.link) == ("node 3 is down", "/members/show?id=2")
+    assert security_problems(Caller(ANONYMOUS)) == []
+    assert "secure enforce" in security_problems(Caller(ANONYMOUS, is_mixed=True))[0].remedy
 
 
 @pytest.mark.parametrize(
