@@ -73,5 +73,5 @@ def test_the_nodes_are_shown_without_the_fleet(browser):
         expect(tab.visit("/nodes")).to_contain_text("healthy")
         expect(tab.visit("/nodes/show", id=1)).to_contain_text("leader")
         expect(tab.visit("/services")).to_contain_text("Not enabled")
-        expect(tab.visit("/", nodes=1)).to_contain_text("healthy")
+        expect(tab.visit("/", nodes=1)).to_contain_text("were not checked")
         expect(tab.main.locator("#unchecked")).to_have_count(0)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from loggos.base.errors import InputError
-from loggos.fleet.history.api import CurrentUse, History
+from loggos.fleet.history.api import READ_TIMEOUT_S, CurrentUse, History
 from loggos.fleet.history.series import UNITS, Scope
 from loggos.ui.charts import Chart, Series, Unit
 from loggos.ui.clients import Clients
@@ -40,6 +40,7 @@ RANGES: Final = {
 DEFAULT_RANGE: Final = "15m"
 LINES_MAX: Final = 7  # one for each colour
 USE_AGE_S: Final = 9.0  # the agents take a sample every 10 s
+QUERY_TIMEOUT_S: Final = 3 * READ_TIMEOUT_S  # without a quorum, an agent waits for dead nodes, in one query after the other
 _UNITS: Final[dict[str, Unit]] = {"cores": "cores", "bytes": "bytes", "bytes/s": "bytes/s", "1/s": "/s", "s": "ms"}
 
 
@@ -73,7 +74,15 @@ def read_use(clients: Clients) -> CurrentUse:
 def read_history(clients: Clients, scope: Scope, names: tuple[str, ...], metrics: tuple[str, ...], span: Range) -> History:
     """Return the history of some metrics."""
     with clients.fleet() as fleet:
-        found = fleet.call("history.query", scope=scope, names=names, metrics=metrics, since_s=span.span_s, step_s=span.step_s)
+        found = fleet.call(
+            "history.query",
+            timeout_s=QUERY_TIMEOUT_S,
+            scope=scope,
+            names=names,
+            metrics=metrics,
+            since_s=span.span_s,
+            step_s=span.step_s,
+        )
     return msgspec.convert(found, History, str_keys=True)
 
 

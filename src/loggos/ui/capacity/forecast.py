@@ -48,7 +48,7 @@ def outlook_of(usage: Usage) -> Outlook:
 def _describe(plan: ClusterPlan, deadline: Deadline) -> tuple[str, str, str]:
     if deadline.earliest_s is None:
         return "No", f"not within {plan.horizon_days} days", ""
-    earliest = f"{_date(deadline.earliest_s)} at the earliest"
+    earliest = f"earliest {_date(deadline.earliest_s)}"
     return ("Possibly", earliest, "") if deadline.expected_s is None else (_date(deadline.expected_s), earliest, "warn")
 
 

@@ -54,6 +54,7 @@ def overview(request: Request) -> View:
         "problems": [*causes, *effects],
         "shown_max": PROBLEMS_SHOWN,
         "unchecked": health.gaps | {subject: gap for check in checks for subject, gap in check.gaps.items()},
+        "has_all_disks": all("disk" in node.use for node in nodes),
         "tiles": [*_state_tiles(nodes, services), *(_use_tiles(use) if use else ())],
         "nodes": request.paged(nodes, "nodes", ROWS),
         "services": None if workloads is None else request.paged(services, "services", ROWS),

@@ -65,7 +65,7 @@ class TimeChart extends HTMLElement {
       legend: { markers: { width: 1, fill: (plot, index) => plot.series[index].stroke() } },
       scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.1, steps.incrs ? 1 : 0) || 1] } },
       axes: [
-        { ...axis, size: 26, space: 70, grid: { show: false }, values: TIME_LABELS },
+        { ...axis, size: 26, space: 60, grid: { show: false }, values: TIME_LABELS },
         { ...axis, ...steps, size: 64, space: 24, grid: { stroke: this.#colour("--rule"), width: 1 }, values },
       ],
       series: [{ value: "{D} {MMM} {HH}:{mm}:{ss}" }, ...lines],
