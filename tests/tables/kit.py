@@ -30,7 +30,7 @@ def summary(client, name):
 
 def column(client, name, field="n"):
     """The values of a column, ordered by partition and offset."""
-    rows = load(client, name).scan().to_arrow().sort_by([("_partition", "ascending"), ("_offset", "ascending")])
+    rows = load(client, name).scan().to_arrow().sort_by([("_topic_partition", "ascending"), ("_offset", "ascending")])
     return rows[field].to_pylist()
 
 

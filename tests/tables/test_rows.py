@@ -51,16 +51,16 @@ def test_records_are_not_joined_or_split():
     rows = builder("a int").build(batch_of(values)).to_pydict()
     assert rows["a"] == [None] * 7 + [7]
     assert rows["_raw"] == [*values[:6], None, None]
-    assert rows["_deleted"] == [False] * 6 + [True, False]
+    assert rows["_tombstone"] == [False] * 6 + [True, False]
 
 
 def test_inference_follows_the_majority_and_adds_later_fields():
     rows = builder()
     first = rows.build(batch_of([b'{"a": "x", "b": 1}', b'{"a": 1, "b": 1, "c": null}', b'{"a": 2, "b": 1.5}']))
     assert first["a"].to_pylist() == [None, 1, 2]
-    second = rows.build(batch_of([b'{"c": {}}', b'{"A": 1}', b'{"_offset": 1}']))
+    second = rows.build(batch_of([b'{"c": {}}', b'{"A": 1}', b'{"_offset": 1}', b'{"_pos": 1}']))
     assert columns_of(rows.schema) == [("a", "bigint"), ("b", "double"), ("c", "json")]
-    assert second["_raw"].to_pylist() == [None, b'{"A": 1}', b'{"_offset": 1}']
+    assert second["_raw"].to_pylist() == [None, b'{"A": 1}', b'{"_offset": 1}', b'{"_pos": 1}']
 
 
 def test_fields_beyond_the_limit_stay_in_error_rows():
@@ -76,7 +76,7 @@ OBJECTS = st.dictionaries(st.sampled_from(["a", "A", "a.b", "f0", "_raw"]) | st.
 @given(st.lists(st.none() | st.binary() | OBJECTS.map(json.dumps).map(str.encode), min_size=1, max_size=5))
 def test_inference_loses_no_field(values):
     for value, row in zip(values, builder().build(batch_of(values)).to_pylist(), strict=True):
-        if row["_error"] or row["_deleted"]:
+        if row["_error"] or row["_tombstone"]:
             assert row["_raw"] == value
         else:
             assert all(row[name] is not None for name, cell in json.loads(value).items() if cell is not None)

@@ -85,7 +85,7 @@ def test_odd_records_and_wild_timestamps_make_one_file(cluster, client, topic):
     assert (table["rows"], table["errors"], table["files"]) == (205, 1, 1)
     (error,) = load(client, topic).scan('"_error" is not null').to_arrow().to_pylist()
     assert (error["_raw"], error["_key"], error["_offset"]) == (huge, b"\xff", 3)
-    assert column(client, topic, "_deleted").index(True) == 4
+    assert column(client, topic, "_tombstone").index(True) == 4
 
 
 def test_all_types_and_added_columns_survive_a_merge(client, topic):

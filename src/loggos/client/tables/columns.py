@@ -38,13 +38,15 @@ _ALIASES: Final = {
     "timestamptz": "timestamp",
 }
 _INFERRED: Final = {bool: "boolean", int: "bigint", float: "double", str: "text", list: "json", dict: "json"}
+# The specification's metadata columns. Spark refuses to read a table's own column with such a name.
+_RESERVED: Final = frozenset({"_file", "_pos", "_deleted", "_spec_id", "_partition", "_row_id", "_last_updated_sequence_number"})
 
 RECORD_SCHEMA: Final = Schema(
-    types.NestedField(1, "_partition", types.IntegerType(), doc="The record's partition"),
+    types.NestedField(1, "_topic_partition", types.IntegerType(), doc="The record's partition"),
     types.NestedField(2, "_offset", types.LongType(), doc="The record's offset"),
     types.NestedField(3, "_time", types.TimestamptzType(), doc="The record's timestamp"),
     types.NestedField(4, "_key", types.BinaryType(), doc="The record's key"),
-    types.NestedField(5, "_deleted", types.BooleanType(), doc="Whether the record is a tombstone"),
+    types.NestedField(5, "_tombstone", types.BooleanType(), doc="Whether the record is a tombstone"),
     types.NestedField(6, "_error", types.StringType(), doc="Why the record's value does not fit the columns"),
     types.NestedField(7, "_raw", types.BinaryType(), doc="The record's value, if it does not fit"),
     types.NestedField(8, "_copied", types.TimestamptzType(), doc="When the sink copied the record"),
@@ -121,6 +123,8 @@ def name_problem(name: str, existing: Sequence[Column]) -> str:
         return "a name has 1 to 128 printable characters, and no quote or backslash"
     if name.lower() in RECORD_COLUMNS:
         return "the sink fills a column of that name"
+    if name.lower() in _RESERVED:
+        return "Iceberg reserves that name for a metadata column"
     if any(name.lower() == column.name.lower() for column in existing):
         return "another column has that name, and SQL ignores case"
     return ""

@@ -26,13 +26,16 @@ _BOUNDED: Final = (types.IntegerType, types.LongType, types.DoubleType, types.Da
 def write_data_file(io: TableFileIO, location: str, schema: Schema, day: int, batches: Iterable[pa.RecordBatch]) -> DataFile:
     """Write the batches to a file in the partition `day`, close it (rule S5), and return its description for a manifest."""
     arrow_schema = schema_to_pyarrow(schema)
+    # Offsets never repeat. pyarrow would encode booleans as RLE, which Iceberg's vectorized reader for Spark rejects.
+    plain = [field.name for field in arrow_schema if field.name == "_offset" or pa.types.is_boolean(field.type)]
     footers: list[Any] = []
     with io.new_output(location).create(overwrite=True) as file:
         with pq.ParquetWriter(
             file,
             arrow_schema,
             compression="zstd",
-            use_dictionary=[name for name in arrow_schema.names if name != "_offset"],
+            use_dictionary=[name for name in arrow_schema.names if name not in plain],
+            column_encoding=dict.fromkeys(plain, "PLAIN"),
             store_decimal_as_integer=True,  # as Iceberg's specification requires
             store_schema=False,
             metadata_collector=footers,

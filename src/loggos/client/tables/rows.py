@@ -61,8 +61,9 @@ class RowBuilder:
             structs, errors = self._decode(values)
         arrays = self._value_arrays(structs, errors)
         self.errors += len(errors)
-        arrays |= {f"_{name}": records[name] for name in ("partition", "offset", "time", "key")}
-        arrays["_deleted"] = records["value"].is_null()
+        arrays |= {f"_{name}": records[name] for name in ("offset", "time", "key")}
+        arrays["_topic_partition"] = records["partition"]
+        arrays["_tombstone"] = records["value"].is_null()
         arrays["_error"] = _sparse_array(errors, len(values), pa.large_string())
         arrays["_raw"] = _sparse_array({index: values[index] for index in errors}, len(values), pa.large_binary())
         arrays["_copied"] = pa.repeat(self._copied, len(values))
