@@ -14,6 +14,7 @@ LONG_FUNCTIONS: dict[tuple[str, str], str] = {}
 
 # Supervision, and code that is not ours (user mappers, third-party decoders): nowhere else.
 BROAD_EXCEPTS: dict[tuple[str, str], str] = {
+    ("src/loggos/ui/overview/checks.py", "run_check"): "supervision: logged, and shown as something that was not checked",
     ("src/loggos/app/backup/repository.py", "Repository.__init__"): "any fsspec package: what it raises is shown as one line",
     ("src/loggos/app/backup/repository.py", "Repository._explained"): "the same, for reading and writing",
     (

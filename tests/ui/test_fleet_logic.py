@@ -1,8 +1,14 @@
 """What the fleet's pages decide without a cluster: the nodes' problems, log offsets and the lines of a chart."""
 
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.history.api import History
 from loggos.fleet.history.merge import Point, Series
+from loggos.ui.cache import ReadCache
 from loggos.ui.fleet.logs import TAIL_BYTES, split_lines
 from loggos.ui.fleet.node_health import Node
 from loggos.ui.fleet.node_problems import node_problems
@@ -45,3 +51,16 @@ def test_lines_are_added_up_interrupted_and_limited():
     assert chart_of(history, "node", Plot("CPU", {"cpu": "all"})).series[0].points == [(0, 36), (10, None), (30, 36)]
     chart = chart_of(history, "node", Plot("CPU", {"cpu": "{}"}))
     assert chart.title == "CPU, the highest 7 of 9" and [each.name for each in chart.series] == list("2345678")
+
+
+def test_a_denied_check_is_not_repeated_until_the_grants_change():
+    def denied():
+        raise AdminError("may not", 403)
+
+    with ThreadPoolExecutor(1) as threads:
+        cache = ReadCache(threads, lambda: 0.0)
+        for load in (denied, lambda: "asked again"):
+            with pytest.raises(AdminError):
+                cache.read("status", load, 0, 60)
+        cache.clear()
+        assert cache.read("status", lambda: "granted", 0, 60).value == "granted"

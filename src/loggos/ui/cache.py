@@ -8,12 +8,15 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from concurrent.futures import Executor, Future, wait
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
+from loggos.client.admin_api import AdminError
 from loggos.ui.failures import Failure, classify, describe
 
 ENTRIES_MAX: Final = 200  # a few reads for each of the pages that were opened last
 RETRY_S: Final = 4.0  # a read without a response is repeated at the next refresh, however long its result would be kept
+DENIAL_AGE_S: Final = 3_600.0  # each denial is a line in the audit log; a change of the user's grants clears the cache
 PATIENCE_S: Final = 3.0  # how long a read may take before an older result is shown instead
 
 
@@ -76,6 +79,8 @@ class ReadCache:
             error = entry.attempt.exception() if entry and entry.attempt.done() else None
             if error and classify(error) is Failure.UNAVAILABLE:
                 age_s_max = min(age_s_max, RETRY_S)
+            elif isinstance(error, AdminError) and error.status == HTTPStatus.FORBIDDEN:
+                age_s_max = DENIAL_AGE_S
             if entry is None or entry.is_outdated or (entry.attempt.done() and self._clock() - entry.started_s >= age_s_max):
                 attempt = self._threads.submit(lambda: Reading(load(), time.time()))
                 entry = _Entry(attempt, self._clock(), _last_reading(entry) if entry else None)

@@ -38,7 +38,7 @@ def _no_quorum(nodes: Sequence[Node]) -> Problem:
 def _of_node(node: Node, has_quorum: bool) -> Iterator[Problem]:
     if node.state == "unreachable":
         cause = f"Other nodes are connected to it, but the console's request failed: {node.error}"
-        yield Problem(f"{node.name} does not respond", cause, "Check its load, and that its HTTP port is open", node.url)
+        yield Problem(f"{node.name} does not respond", cause, "Check whether it hangs, or its HTTP port is blocked", node.url)
     elif node.error:
         remedy = "Start it again; its `node.log` says why it stopped. If its machine is lost, see `loggos members --help`"
         yield Problem(f"{node.name} is down", node.error, remedy, node.url, True)
