@@ -19,7 +19,7 @@ CALLERS = ("nobody", "user", "monitor", "admin")  # each may do more than the on
 # The first caller that is admitted, stated independently of the server's tables.
 ROUTE_CALLERS = {
     "nobody": "members/authorities members/probe members/join",
-    "user": """security/client-settings security/listeners security/caller
+    "user": """security/client-settings security/listeners security/caller security/directory
         coordination/sessions coordination/session coordination/watch-counts coordination/queues coordination/children""",
     "monitor": "members/list members/progress",
     "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list
@@ -30,7 +30,7 @@ ROUTE_CALLERS = {
 PAGE_CALLERS = {
     "nobody": "/health /health/streams /health/files /live",
     "monitor": "/ /metrics /status /why/",
-    "admin": "/digest /commands /commands/",
+    "admin": "/digest /directory /commands /commands/",
 }
 COMMAND_CALLERS = {
     "nobody": "ruok isro is_read_only srvr server_stats",

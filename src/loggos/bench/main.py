@@ -238,6 +238,23 @@ def _fleet(context: typer.Context, repeats: Repeats = 15, as_json: JsonOption = 
     _measure(context, lambda: fleet.run(repeats, _progress), as_json, record)
 
 
+@bench_app.command("console", cls=_Benchmark)
+def _console(
+    context: typer.Context,
+    seconds: Annotated[int, Option(callback=_at_least_one, help="Length of each period with and without pages")] = 60,
+    repeats: Repeats = 3,
+    as_json: JsonOption = False,
+    record: Record = None,
+) -> None:
+    """Measure the CPU that ten open pages of the console cost the nodes.
+
+    Example: loggos bench console --seconds 20
+    """
+    from loggos.bench import console
+
+    _measure(context, lambda: console.run(seconds, repeats, _progress), as_json, record)
+
+
 @bench_app.command("jobs", cls=_Benchmark)
 def _jobs(
     context: typer.Context,

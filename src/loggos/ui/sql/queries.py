@@ -68,4 +68,4 @@ def _command(request: Request, *options: str) -> str:
     since = request.text("since", "").strip()
     words = ["loggos", "sql", *(["--since", since] if since else []), *options, *(["--"] if query.startswith("-") else [])]
     quoted = f'"{query}"' if set(query).isdisjoint('"$`\\!') else shlex.quote(query)
-    return f"{shlex.join(words)} {quoted}"
+    return f"{request.clients.command_prefix}{shlex.join(words)} {quoted}"
