@@ -50,6 +50,7 @@ class Request:
     """One request of a browser. `gaps` collects what is stale or missing, by subject, for the notice above the page."""
 
     def __init__(self, path: str, parameters: Mapping[str, str], clients: Clients, cache: ReadCache) -> None:
+        self.origin = ""  # the console's URL, as the browser has reached it
         self.path = path
         self.parameters = parameters
         self.clients = clients
