@@ -84,6 +84,7 @@ def test_folders_are_created_renamed_and_deleted(tab, fs):
     assert [fs.exists(path) for path in ("/*", f"/-{MARKUP}", "/data")] == [False, False, True]
 
 
+@pytest.mark.full
 def test_the_commands_do_the_same(live, fs):
     live.cli(*CreateFolder("/", "-a").command())
     fs.pipe_file("/-a/-f", b"")
@@ -95,9 +96,11 @@ def test_the_commands_do_the_same(live, fs):
 
 
 def test_under_replicated_blocks_lead_to_their_files(tab, fs):
+    for path in fs.find("/"):
+        fs.set_replication(path, 1)
     expect(tab.visit("/files", view="details", path=TABLE)).to_contain_text("healthy")
     assert tab.act("set-replication", replication=2) == "done"
-    wait_for(lambda: fs.api.get("GETSTORAGE")["underReplicated"])
+    wait_for(lambda: fs.api.get("GETSTORAGE")["underReplicated"] == 1)
     assert fs.api.get("GETSTORAGE")["nodes"][0]["status"]["replicaBytes"] >= fs.size("/data/app.log")
     tab.visit("/storage").get_by_role("link", name="1 under-replicated block").click()
     expect(names(tab)).to_have_text([TABLE])

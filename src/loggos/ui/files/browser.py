@@ -87,7 +87,8 @@ def show_path(request: Request) -> View:
     if view == "Details":
         variables |= {"usage": request.read_optional("Usage", read_usage, path), "sql": ""}
         return View("files/folder.html", title, variables, 0)
-    return View("files/folder.html", title, variables | _listing_variables(request, path, prefix), REFRESH_S)
+    refresh_s = 0 if prefix else REFRESH_S  # a search looks up its text as a name, which may be denied and audited
+    return View("files/folder.html", title, variables | _listing_variables(request, path, prefix), refresh_s)
 
 
 def _listing_variables(request: Request, folder: str, prefix: str) -> dict[str, object]:

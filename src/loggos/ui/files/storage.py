@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from loggos.files.limits import FSCK_LISTED_MAX
 from loggos.files.store.transfer_protocol import DataNodeStatus
@@ -101,7 +102,9 @@ def show_affected_files(request: Request) -> View:
 
 def problems(request: Request) -> list[Problem]:
     """Return what is wrong with the stored files."""
-    return problems_of(request.read("Storage", read_storage, age_s=AGE_S))
+    storage = request.read("Storage", read_storage, age_s=AGE_S)
+    # A single node never reaches the default replication, which is no reason for a permanent warning on the overview.
+    return problems_of(replace(storage, under_replicated=0) if len(storage.nodes) == 1 else storage)
 
 
 def problems_of(storage: Storage) -> list[Problem]:
@@ -116,7 +119,7 @@ def problems_of(storage: Storage) -> list[Problem]:
         remedy = (f"start {dead}, or " if dead else "") + "restore the affected files from a backup"
         found.append(Problem(counted(storage.missing, "missing block"), cause, remedy, AFFECTED, is_critical=True))
     if storage.under_replicated:
-        cause = f"replicas are still being copied, or a file wants more than the {counted(accepting, 'node')} that can take one"
+        cause = f"copies are in progress, or a file's replication factor exceeds the {counted(accepting, 'available node')}"
         remedy = "if the count does not fall, add a node, or lower the replication with `loggos fs setrep`"
         if dead:
             cause = outage
