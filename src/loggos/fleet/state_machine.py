@@ -65,6 +65,7 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
                 decisions.FinishRollout: self._finish_rollout,
                 decisions.FailRollout: self._fail_rollout,
                 decisions.EndRun: self._end_run,
+                decisions.SupersedeRun: self._supersede_run,
                 decisions.Halt: self._halt,
                 decisions.Prune: self._prune,
             }

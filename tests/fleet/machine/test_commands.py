@@ -37,6 +37,7 @@ def any_command() -> st.SearchStrategy[bytes]:
         pool += [controller.CreateTasks("a", term, (controller.NewTask(),) * 2), controller.Retire(1, term, "why")]
         pool += [Place(1, 1, (Assignment(1, term, 1, 1, ""),)), controller.FailRollout("a", term, "why")]
         pool += [controller.FinishRollout("a", term), controller.Halt("b", term, "why", True)]
+        pool += [controller.SupersedeRun("b", term, 1)]
     return st.sampled_from([command.encoded() for command in common + pool])
 
 

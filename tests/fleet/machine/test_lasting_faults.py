@@ -16,6 +16,7 @@ from loggos.fleet.api.views import Status
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.commands import Explain, Revert, Scale, Stop
 from loggos.fleet.table_rows import Task, TaskState
+from loggos.fleet.workloads import LabelConstraint
 from tests.fleet.machine.world import WALL_MS, World, service
 
 SHAPES: dict[str, dict[str, Any]] = {
@@ -176,3 +177,22 @@ def test_a_short_silence_of_the_node_on_which_room_was_made_stops_no_second_repl
     case.world.silence(1)
     case.world.run(15)
     assert [task.id for task in case.serving()] == [5, 6]
+
+
+def test_a_bad_update_of_every_node_is_reverted_although_all_agents_restart() -> None:
+    case = Case("everywhere-port")
+    case.apply("unready", ticks=6)
+    for node in case.world.hosts:
+        case.world.silence(node)
+    case.world.run(2)
+    assert case.status().state == "rolling"
+    for node in case.world.hosts:
+        case.world.join(node)
+    case.expect("stable")
+
+
+def test_an_update_of_every_node_that_no_node_admits_stops_no_replica() -> None:
+    case = Case("everywhere")
+    before = case.serving()
+    case.world.apply(replace(case.spec, constraints=(LabelConstraint("misspelled", "exists"),)), ticks=10)
+    assert (case.status().state, case.serving()) == ("reverted", before)

@@ -169,3 +169,29 @@ def test_tasks_that_were_rejected_by_a_full_fleet_are_created_later() -> None:
     world.apply(batch("first"), batch("second"))
     assert [world.propose(command).is_done for command in world.plan()] == [True, False]
     assert world.wake_ms is not None
+
+
+def test_a_corrected_schedule_supersedes_the_run_that_fits_nowhere() -> None:
+    world = World()
+    world.apply(batch(cpu=5_000, cron="0 0 * * *", is_exclusive=True))
+    world.do(StartRun("job", 7))
+    world.apply(batch(command="true 2", cpu=5_000, cron="0 0 * * *", is_exclusive=True), ticks=30)
+    assert states(world) == [RunState.ACTIVE]
+    world.apply(batch(cron="0 0 * * *", is_exclusive=True), ticks=4)
+    assert states(world) == [RunState.STOPPED, RunState.SUCCEEDED]
+    assert [(run.revision, run.due_wall_ms) for run in world.machine.runs] == [(1, 7), (3, 7)]
+
+
+def test_a_corrected_task_supersedes_the_run_that_fits_nowhere_and_runs_once() -> None:
+    for is_exclusive in False, True:
+        world = World()
+        world.apply(batch(cpu=5_000, is_exclusive=is_exclusive), ticks=1)
+        world.apply(batch(is_exclusive=is_exclusive), ticks=30)
+        assert states(world) == [RunState.STOPPED, RunState.SUCCEEDED] and not world.open("job")
+
+
+def test_nothing_supersedes_a_run_that_is_under_way() -> None:
+    world = World(1)
+    world.apply(batch(command="work", count=2, cpu=600, is_exclusive=True), ticks=2)
+    world.apply(batch(is_exclusive=True), ticks=30)
+    assert states(world) == [RunState.ACTIVE] * 2

@@ -92,3 +92,11 @@ class Prune(Command, frozen=True, tag=39):
     name: str
     tasks: tuple[int, ...] = ()
     runs: tuple[int, ...] = ()
+
+
+class SupersedeRun(Command, frozen=True, tag=40):
+    """Stops a run that waits for room. Unless a later run has begun, one of the current revision takes its place."""
+
+    name: str
+    term: int
+    run: int

@@ -7,10 +7,11 @@ the previous one has ended.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Final
 
 from loggos.fleet.bounds import backoff_ms
-from loggos.fleet.controller.commands import EndRun, NewTask
+from loggos.fleet.controller.commands import EndRun, NewTask, SupersedeRun
 from loggos.fleet.controller.step import Step, describe_exit
 from loggos.fleet.room import can_restart_gang
 from loggos.fleet.state_machine import FleetStateMachine
@@ -18,6 +19,8 @@ from loggos.fleet.table_rows import Cause, Run, Task, TaskState
 
 # The other causes are the fleet's doing, so they use up no retry.
 _OWN_CAUSES: Final = (Cause.EXITED, Cause.OUT_OF_MEMORY, Cause.NOT_STARTED, Cause.TIMED_OUT)
+# The fields of a specification that decide whether a run finds room.
+_NEEDS: Final = attrgetter("resources", "count", "is_gang", "port", "constraints", "tolerates", "queue", "priority")
 
 
 def latest_attempts(machine: FleetStateMachine, run: Run) -> dict[int, Task]:
@@ -71,6 +74,9 @@ class RunPlanner:
         if sum(map(has_succeeded, latest.values())) == spec.count:
             step.commands.append(EndRun(run.id))
             return
+        if self.is_superseded(step, run, list(latest.values())):
+            step.change_workload(SupersedeRun(run.workload, step.workload.term, run.id))
+            return
         new = [NewTask(run.id, number) for number in range(spec.count) if number not in latest]
         new += self.restart_gang(step, list(latest.values())) if spec.is_gang else self.retries(step, list(latest.values()))
         if not new or not self.may_run(step, run, earlier):
@@ -80,6 +86,13 @@ class RunPlanner:
             step.commands.append(EndRun(run.id, f"{problem}: start or remove that node"))
         else:
             step.create(new)
+
+    def is_superseded(self, step: Step, run: Run, latest: Sequence[Task]) -> bool:
+        """Return whether a whole run keeps waiting for what the current revision does not need. It could block all later runs."""
+        if not latest or _NEEDS(step.machine.spec_of(run)) == _NEEDS(step.spec):
+            return False
+        start_ms = step.spec.timing.start_ms
+        return all(task.state is TaskState.PENDING and step.has_passed(task.since_ms + start_ms) for task in latest)
 
     def may_run(self, step: Step, run: Run, earlier: Sequence[Run]) -> bool:
         """Return whether a run may have tasks. If it or an earlier one is exclusive, it waits for the end of that one."""

@@ -288,7 +288,8 @@ class ServicePlanner:
         excused = [task for task in active if self.is_excused(step, replicas, task, len(ready))]
         if step.spec.is_on_every_node:
             covered = {task.node or task.wanted_node for task in (*ready, *excused)}
-            return covered >= {node.node for node in step.open_nodes(step.spec)}
+            # Without any replica, as while all agents restart, nothing has shown that the revision works.
+            return bool(covered) and covered >= {node.node for node in step.open_nodes(step.spec)}
         return len(ready) + len(excused) >= step.workload.replicas
 
     def is_excused(self, step: Step, replicas: Replicas, task: Task, ready_count: int) -> bool:
@@ -310,6 +311,9 @@ class ServicePlanner:
         if step.spec.is_exclusive and not replicas.good and (stray := step.stray_task()):
             advice = "start or remove that node, and apply again"
             return f"it cannot become a singleton while task {stray.id} may still run on the silent node {stray.node}: {advice}"
+        nodes = step.machine.nodes
+        if step.spec.is_on_every_node and len(nodes) and not any(admits(node, step.spec) for node in nodes):
+            return "its constraints, or taints that it does not tolerate, exclude every node"
         ended = [task for task in step.machine.tasks_of(workload.name) if task.state is TaskState.ENDED]
         for task in ended:
             is_of_rollout = task.revision == workload.revision and task.token > workload.rollout_index

@@ -19,7 +19,7 @@ from loggos.fleet.bounds import (
     clipped,
 )
 from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
-from loggos.fleet.controller.commands import EndRun, FailRollout, FinishRollout, Halt
+from loggos.fleet.controller.commands import EndRun, FailRollout, FinishRollout, Halt, SupersedeRun
 from loggos.fleet.handlers.revisions import RevisionSteps, allowed_replicas, declared_replicas
 from loggos.fleet.table_rows import RolloutState, RunState, Workload
 from loggos.fleet.validation import queue_problem, spec_problem
@@ -263,6 +263,18 @@ class WorkloadHandlers(RevisionSteps):
         if command.failure:
             self._record(run.workload, stamps, f"run {run.id} failed: {command.failure}")
         return 0
+
+    def _supersede_run(self, command: SupersedeRun, index: Index, stamps: Stamps) -> int:
+        workload = self._require_workload(command.name, command.term)
+        run = next((each for each in self.active_runs_of(workload.name) if each.id == command.run), None)
+        if run is None or any(self.tasks[task].holds_room for task in self.tasks_by_run.of(run.id)):
+            raise CommandRejectedError(f"run {command.run} is not waiting for room")
+        later = [each.id for each in self.runs_of(workload.name) if each.id > run.id and each.state is not RunState.SKIPPED]
+        successor = later[-1] if later else self._add_run(workload, stamps, run.due_wall_ms)
+        self.workloads.put(replace(workload, term=int(index)))
+        self._close_run(run, RunState.STOPPED, index, stamps)
+        self._record(workload.name, stamps, f"run {run.id} found no room, so run {successor} takes its place")
+        return successor
 
     # --- rollouts ------------------------------------------------------------------------------------------------------------
 
