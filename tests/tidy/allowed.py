@@ -55,6 +55,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/coordination/zookeeper/secured.py", "SecuredConnection._fail_slowly"): "the same, for a ZooKeeper sign-in",
     ("src/loggos/files/webhdfs/http.py", "HttpConnection._serve"): "the same, for a response that is being sent",
     ("src/loggos/node/http_server.py", "_Connection._respond_later"): "supervision: what fails is answered with 500, logged",
+    ("src/loggos/ui/workers.py", "Workers._work"): "the future raises the error in the page that waits for it",
     ("src/loggos/app/backup/source.py", "BackupSource._respond"): "supervision: a read that fails is refused, and logged",
     ("src/loggos/app/erasure/worker.py", "ErasureWorker._run"): "supervision: a step that fails makes the erasure incomplete",
     (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, Self, get_type_hints
@@ -51,13 +52,13 @@ class Action(msgspec.Struct, frozen=True, kw_only=True):
     BUTTON: ClassVar[str]
     WARNING: ClassVar[str] = ""
 
+    @abstractmethod
     def command(self) -> Sequence[str]:
         """Return the words after `loggos` of the command that does the same."""
-        raise NotImplementedError
 
+    @abstractmethod
     def run(self, request: Request) -> Done:
         """Make the change with the user's clients, so that the cluster checks the user's rights."""
-        raise NotImplementedError
 
     @classmethod
     def form_fields(cls, values: Mapping[str, str]) -> list[FormField]:
