@@ -11,12 +11,23 @@ from markupsafe import Markup, escape
 MISSING: Final = "–"
 # Control characters are invisible, bidirectional ones reorder the text around them, and surrogates cannot be encoded.
 _UNPRINTABLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+_HEX_WIDTH: Final = 16
 _UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
 
 
 def printable(text: str) -> str:
     """Return text in which each character that a browser would hide or obey is replaced by its Python escape."""
     return _UNPRINTABLE.sub(lambda found: ascii(found[0])[1:-1], text.replace("\r\n", "\n"))
+
+
+def hex_dump(data: bytes, start: int = 0) -> str:
+    """Return `data`, which is at offset `start`, in the manner of `hexdump -C`."""
+    lines = []
+    for offset in range(0, len(data), _HEX_WIDTH):
+        row = data[offset : offset + _HEX_WIDTH]
+        letters = re.sub(rb"[^ -~]", b".", row).decode()
+        lines.append(f"{start + offset:08x}  {row.hex(' '):<{3 * _HEX_WIDTH}} |{letters}|")
+    return "\n".join(lines)
 
 
 def number(value: float | None) -> str:

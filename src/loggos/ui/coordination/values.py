@@ -7,11 +7,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from loggos.ui.formatting import printable
+from loggos.ui.formatting import hex_dump, printable
 
 SHOWN_CHARS_MAX: Final = 64_000  # they are sent at every refresh
 EDITED_BYTES_MAX: Final = 8_000  # the dialog's URL holds the value, with up to three characters for each byte
-_LINE_BYTES: Final = 16
 _HEX_BYTES_MAX: Final = 8_192  # 512 lines
 
 
@@ -28,8 +27,8 @@ class ShownValue(NamedTuple):
 def show_value(data: bytes, wanted: str) -> ShownValue:
     """Return a value in the format `wanted`, or else in the most readable one."""
     text = data.decode(errors="backslashreplace")
-    is_text = text.encode() == data and printable(text) == text
-    texts = {"Text": text, "Hex": _hex_dump(data[:_HEX_BYTES_MAX])}
+    is_text = text.encode() == data and printable(text) == text.replace("\r\n", "\n")
+    texts = {"Text": text, "Hex": hex_dump(data[:_HEX_BYTES_MAX])}
     best = "Text" if is_text else "Hex"
     if len(text) <= SHOWN_CHARS_MAX and text.lstrip().startswith(("{", "[")):
         with suppress(msgspec.DecodeError, RecursionError):
@@ -37,14 +36,5 @@ def show_value(data: bytes, wanted: str) -> ShownValue:
             best = "JSON"
     chosen = wanted if wanted in texts else best
     is_cut = len(data) > _HEX_BYTES_MAX if chosen == "Hex" else len(texts[chosen]) > SHOWN_CHARS_MAX
-    editable = text if is_text and len(data) <= EDITED_BYTES_MAX else None
+    editable = text if is_text and "\r" not in text and len(data) <= EDITED_BYTES_MAX else None
     return ShownValue(texts[chosen][:SHOWN_CHARS_MAX], chosen, list(texts), is_cut, editable)
-
-
-def _hex_dump(data: bytes) -> str:
-    lines = []
-    for start in range(0, len(data), _LINE_BYTES):
-        line = data[start : start + _LINE_BYTES]
-        characters = "".join(chr(byte) if 32 <= byte < 127 else "." for byte in line)
-        lines.append(f"{start:04x}  {line.hex(' '):{3 * _LINE_BYTES}} {characters}")
-    return "\n".join(lines)

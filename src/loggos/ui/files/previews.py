@@ -15,12 +15,11 @@ from loggos.lib.tabular.encoding import encoding_of
 from loggos.ui.clients import Clients
 from loggos.ui.files.parquet_preview import preview_parquet
 from loggos.ui.files.preview_content import COLUMNS_MAX, ROWS_MAX, Preview, clipped
-from loggos.ui.formatting import counted, size
+from loggos.ui.formatting import counted, hex_dump, size
 
 SAMPLE_BYTES: Final = 64 << 10  # read from either end, and the most that is decompressed; about a thousand lines
 HEX_BYTES: Final = 2 << 10  # a few screens
 INDENTED_CHARS_MAX: Final = 8 * SAMPLE_BYTES  # indenting multiplies the size of deeply nested JSON
-_HEX_WIDTH: Final = 16
 _GZIP: Final = b"\x1f\x8b"
 _CONTROLS: Final = re.compile("[\x00-\x07\x0e-\x19\x1c-\x1f]")  # those that do not occur in text or in a terminal's log
 
@@ -87,12 +86,7 @@ def preview_tail(head: bytes, tail: bytes, start: int) -> Preview:
 def preview_hex(data: bytes, *notes: str, start: int = 0) -> Preview:
     """Return the first bytes of `data`, which is at offset `start`, in the manner of `hexdump -C`."""
     data = data[:HEX_BYTES]
-    lines = []
-    for offset in range(0, len(data), _HEX_WIDTH):
-        row = data[offset : offset + _HEX_WIDTH]
-        letters = re.sub(rb"[^ -~]", b".", row).decode()
-        lines.append(f"{start + offset:08x}  {row.hex(' '):<{3 * _HEX_WIDTH}} |{letters}|")
-    return Preview([*notes, f"{size(len(data))} from offset {start:,}"], "\n".join(lines), is_hex=True)
+    return Preview([*notes, f"{size(len(data))} from offset {start:,}"], hex_dump(data, start), is_hex=True)
 
 
 def _decompress(data: bytes) -> tuple[bytes, bool]:

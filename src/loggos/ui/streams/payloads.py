@@ -8,11 +8,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from loggos.ui.formatting import hex_dump
+
 VALUE_BYTES_MAX: Final = 16 << 10  # keeps a page of 50 records near 1 MB
 SHORT_BYTES_MAX: Final = 512  # of a key, a header, and anything binary, whose dump is five times as long
 PREVIEW_CHARS: Final = 160  # more than fits on a line
 INDENTED_CHARS_MAX: Final = 4 * VALUE_BYTES_MAX  # indentation grows with the square of the depth
-_DUMP_WIDTH: Final = 16
 _CONTROL: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")  # not ESC, which coloured log lines have
 
 
@@ -40,7 +41,7 @@ class Payload(NamedTuple):
             text = None
         if text is None or _CONTROL.search(text):
             shown = self.head[:SHORT_BYTES_MAX]
-            return Rendered("binary", shown.hex(" ")[:PREVIEW_CHARS], _hex_dump(shown), len(shown))
+            return Rendered("binary", shown.hex(" ")[:PREVIEW_CHARS], hex_dump(shown), len(shown))
         indented = _indent_json(text) if is_whole else ""
         return Rendered("JSON" if indented else "text", text[:PREVIEW_CHARS], indented or text, len(self.head))
 
@@ -57,12 +58,3 @@ def _indent_json(text: str) -> str:
     except (msgspec.DecodeError, RecursionError):
         return ""
     return indented if len(indented) <= INDENTED_CHARS_MAX else text
-
-
-def _hex_dump(data: bytes) -> str:
-    lines = []
-    for start in range(0, len(data), _DUMP_WIDTH):
-        row = data[start : start + _DUMP_WIDTH]
-        letters = re.sub(b"[^ -~]", b".", row).decode()
-        lines.append(f"{start:04x}  {row.hex(' '):{3 * _DUMP_WIDTH}} {letters}")
-    return "\n".join(lines)
