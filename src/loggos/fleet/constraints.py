@@ -31,6 +31,11 @@ def admits(node: FleetNode, spec: WorkloadSpec) -> bool:
     return is_tolerated and all(_holds(constraint, labels.get(constraint.label)) for constraint in spec.constraints)
 
 
+def is_open_to(node: FleetNode, spec: WorkloadSpec) -> bool:
+    """Return whether a node takes a workload's tasks, if it has room."""
+    return node.is_live and not node.is_draining and admits(node, spec)
+
+
 def _holds(constraint: LabelConstraint, value: str | None) -> bool:
     if constraint.test == "!=":
         return value not in constraint.values

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from loggos.fleet.bounds import NODE_TASKS_MAX
-from loggos.fleet.constraints import admits
+from loggos.fleet.constraints import is_open_to
 from loggos.fleet.holdings import Held, amounts_of
 from loggos.fleet.table_rows import FleetNode, Run, Task
 from loggos.fleet.tables import FleetTables
@@ -87,7 +87,7 @@ def can_restart_gang(tables: FleetTables, run: Run) -> bool:
     room = Room(tables, map(tables.tasks.__getitem__, tables.tasks_by_run.of(run.id)))
     missing = spec.count
     for node in tables.nodes:
-        if node.is_live and not node.is_draining and admits(node, spec):
+        if is_open_to(node, spec):
             while missing and not room.obstacle(spec, node):
                 room.take(spec, node, ())
                 missing -= 1

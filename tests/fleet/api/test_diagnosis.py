@@ -80,7 +80,7 @@ def test_a_replica_that_does_not_serve_has_one_cause_with_advice(task, kind, wor
 def test_of_a_replica_on_a_silent_node_only_what_is_known_is_said(fields, words):
     details = details_of(rows(replace(READY, node=2, wanted_node=2), spec=replace(SERVICE, **fields)), NOW_MS)
     (finding,) = details.status.findings
-    assert details.status.state == ("ready" if "is_on_every_node" in fields else "unknown")
+    assert details.status.state == ("degraded" if "is_on_every_node" in fields else "unknown")  # node 1 lacks a replica
     assert (details.tasks[0].state, finding.kind) == ("unknown", "silent_node") and words in finding.what + finding.advice
 
 

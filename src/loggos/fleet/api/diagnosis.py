@@ -66,6 +66,22 @@ def _of_workload(rows: WorkloadRows) -> Iterator[Finding]:
         yield from _of_failed_rollout(rows)
     elif rows.is_service and not workload.replicas and not rows.spec.is_on_every_node:
         yield Finding("no_replicas", "It is scaled to 0 replicas.", f"Run `loggos fleet scale {rows.name} 1`.", is_problem=False)
+    elif rows.spec.is_on_every_node and not rows.open_nodes():
+        what = "Every node is down, draining, or excluded by its constraints or a taint."
+        yield Finding("no_nodes", what, "Check `constraints` and `tolerates`. `loggos status` shows the nodes.")
+    else:
+        yield from _of_outdated_run(rows)
+
+
+def _of_outdated_run(rows: WorkloadRows) -> Iterator[Finding]:
+    """Say that a correction does not reach a run that has begun. That is a problem once it holds up a later run."""
+    run = next((each for each in rows.runs if each.state is RunState.ACTIVE), None)
+    if run is not None and run.revision != rows.workload.revision:
+        is_exclusive = rows.spec.is_exclusive or rows.revisions[run.revision].spec.is_exclusive
+        what = f"Run {run.id} keeps the settings of revision {run.revision}"
+        what += ", and no other run starts until it ends." if is_exclusive else "."
+        advice = f"If it cannot finish, run `loggos fleet stop {rows.name}` and apply again."
+        yield Finding("outdated_run", what, advice, is_problem=is_exclusive and run is not rows.runs[-1])
 
 
 def _of_failed_rollout(rows: WorkloadRows) -> Iterator[Finding]:
@@ -93,6 +109,9 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
     final = {task.id for task in rows.last_attempts(run)} if run is not None and run.state is RunState.FAILED else set()
     if rows.is_service and not rows.workload.is_stopped and not any(task.holds_room for task in rows.tasks):
         final = {task.id for task in rows.tasks[-1:]}  # A service that waits to try again has only its last failure to show.
+    if rows.spec.is_on_every_node and not rows.workload.is_stopped:
+        lacking = rows.open_nodes() - {task.node or task.wanted_node for task in rows.live_tasks}
+        final.update({task.node: task.id for task in rows.tasks if task.node in lacking}.values())
     for task in rows.tasks:
         spec = rows.spec_of(task)
         if task.state is not TaskState.ENDED:

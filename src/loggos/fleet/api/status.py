@@ -60,8 +60,8 @@ def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
     replaced = {task.replaces for task in rows.tasks if task.is_active}
     unknown = sum(rows.is_cut_off(task) and task.id not in replaced for task in published)  # they may still serve
     wanted = 0 if workload.is_stopped else workload.replicas
-    if rows.spec.is_on_every_node:
-        wanted = len({task.wanted_node for task in rows.tasks if task.is_active and not rows.is_cut_off(task)})
+    if rows.spec.is_on_every_node and not workload.is_stopped:
+        wanted, unknown = len(rows.open_nodes()), 0
     states = {
         RolloutState.ROLLING: "rolling",
         RolloutState.REVERTING: "reverting",
@@ -72,7 +72,10 @@ def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
 
 
 def _surplus(rows: WorkloadRows, wanted: int) -> int:
-    return len(rows.live_tasks) - min(len(rows.current_replicas()), wanted)
+    """Return how many replicas have yet to end. Of a service on every node, a silent node keeps its own."""
+    kept = {task.id for task in rows.tasks if rows.spec.is_on_every_node and rows.is_cut_off(task)}
+    current = sum(task.id not in kept for task in rows.current_replicas())
+    return len(rows.live_tasks) - len(kept) - min(current, wanted)
 
 
 def _batch_progress(rows: WorkloadRows) -> tuple[str, int, int]:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from loggos.fleet.api.calls import Call, FleetApiError, FleetRight
 from loggos.fleet.api.rights import allows
+from loggos.fleet.constraints import is_open_to
 from loggos.fleet.table_rows import Change, FleetNode, Revision, Run, RunState, Task, TaskState, Workload
 from loggos.fleet.workloads import Kind, WorkloadSpec
 
@@ -69,6 +70,10 @@ class WorkloadRows:
     def node(self, number: int) -> FleetNode | None:
         """Return the row of a node, unless it has been removed."""
         return next((node for node in self.nodes if node.node == number), None)
+
+    def open_nodes(self) -> set[int]:
+        """Return the nodes that take tasks of the current revision, if they have room."""
+        return {node.node for node in self.nodes if is_open_to(node, self.spec)}
 
     def is_cut_off(self, task: Task) -> bool:
         """Return whether a task is on a node whose agent does not respond, so that its row may be outdated."""

@@ -116,11 +116,12 @@ class ServicePlanner:
 
     def plan_singleton(self, step: Step, replicas: Replicas) -> None:
         """Stop the old task, and create its successor only when it has ended (F8)."""
+        nodes = step.open_nodes(step.spec)
         for task in replicas.old:
-            if replicas.is_outdated(task) or step.fits(step.spec, step.open_nodes(step.spec), without=task):
+            if (nodes and replicas.is_outdated(task)) or step.fits(step.spec, nodes, without=task):
                 step.end(task, replicas.why_old(task))
             else:
-                step.recheck()  # it is better off on a draining node than on none
+                step.recheck()  # it is better off outdated, or on a draining node, than on none
         self.scale_down(step, replicas.good)
         if step.workload.replicas and not replicas.good and not replicas.old:
             if step.stray_task() is None:
@@ -155,12 +156,16 @@ class ServicePlanner:
         nodes = {node.node: node for node in step.open_nodes(step.spec)}
         good = {task.wanted_node: task for task in replicas.good}
         old: dict[int, Task] = {}
+        moving: list[Task] = []
         overdue = {task.node for task in replicas.old if not replicas.is_outdated(task)}  # their agents will adopt them
         for task in (*replicas.good, *replicas.old):
             is_good = task is good.get(task.wanted_node)
             successor = good.get(task.node)
             if reason := self._why_unwanted(step, task):
-                step.end(task, reason)
+                if self._serves_until_moved(step, replicas, task):
+                    moving.append(task)
+                else:
+                    step.end(task, reason)
             elif is_good or not replicas.is_outdated(task):
                 if not is_good and successor is not None:
                     step.end(task, "its node has another replica")
@@ -177,6 +182,8 @@ class ServicePlanner:
                 step.create([each for each in new if each.wanted_node not in closing])
         elif not step.commands and replicas.is_settled:
             self.update_next_node(step, replicas, [task for task in old.values() if task.node in nodes])
+            if moving and good and not step.commands:
+                self.make_room(step, replicas, moving, list(nodes.values()))
 
     def update_next_node(self, step: Step, replicas: Replicas, outdated: Sequence[Task]) -> None:
         """Take the next step in the update of a service on every node, unless a replica is about to be placed."""
@@ -194,6 +201,13 @@ class ServicePlanner:
             step.end(task, replicas.why_old(task))
         else:
             step.recheck()
+
+    def _serves_until_moved(self, step: Step, replicas: Replicas, task: Task) -> bool:
+        """Return whether a replica stays on a node that the current revision excludes, because that serves nowhere yet."""
+        if not replicas.is_outdated(task) or not step.is_serving(task) or step.is_displaced(task):
+            return False
+        is_in_the_way = step.machine.spec_of(task).is_exclusive and bool(step.open_nodes(step.spec))
+        return not is_in_the_way and not any(map(step.is_serving, replicas.good))
 
     def _why_unwanted(self, step: Step, task: Task) -> str:
         """Return why a service on every node should have no replica where this one is, or ""."""
@@ -311,9 +325,8 @@ class ServicePlanner:
         if step.spec.is_exclusive and not replicas.good and (stray := step.stray_task()):
             advice = "start or remove that node, and apply again"
             return f"it cannot become a singleton while task {stray.id} may still run on the silent node {stray.node}: {advice}"
-        nodes = step.machine.nodes
-        if step.spec.is_on_every_node and len(nodes) and not any(admits(node, step.spec) for node in nodes):
-            return "its constraints, or taints that it does not tolerate, exclude every node"
+        if failure := self.lack_of_nodes(step, replicas):
+            return failure
         ended = [task for task in step.machine.tasks_of(workload.name) if task.state is TaskState.ENDED]
         for task in ended:
             is_of_rollout = task.revision == workload.revision and task.token > workload.rollout_index
@@ -332,6 +345,19 @@ class ServicePlanner:
                     return f"task {task.id} {failure}"
             elif may_time_out and step.has_passed(max(task.since_ms, progress_ms) + step.spec.timing.start_ms):
                 return f"task {task.id} was not placed: {task.reason or 'no node has room for it'}"
+        return ""
+
+    def lack_of_nodes(self, step: Step, replicas: Replicas) -> str:
+        """Return why a singleton or a service on every node has nowhere to go, or "". No pending replica would time out."""
+        spec, nodes = step.spec, step.machine.nodes
+        is_update = any(replicas.is_outdated(task) and not step.machine.is_unattended(task) for task in replicas.old)
+        if not len(nodes) or not (spec.is_on_every_node or (spec.is_exclusive and is_update)):
+            return ""
+        admitting = [node for node in nodes if admits(node, spec)]
+        if not admitting:
+            return "its constraints, or taints that it does not tolerate, exclude every node"
+        if is_update and all(node.is_draining or step.is_node_lost(node.node) for node in admitting):
+            return "every node on which it may run is down or draining"
         return ""
 
     def revert_failure(self, step: Step, replicas: Replicas) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from loggos.base.state_machine import Command
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.constraints import admits
+from loggos.fleet.constraints import is_open_to
 from loggos.fleet.controller.commands import CreateTasks, Lose, NewTask, Retire
 from loggos.fleet.room import Room
 from loggos.fleet.state_machine import FleetStateMachine
@@ -73,7 +73,7 @@ class Step:
 
     def open_nodes(self, spec: WorkloadSpec) -> list[FleetNode]:
         """Return the nodes that take tasks of this specification, if they have room."""
-        return [node for node in self.machine.nodes if node.is_live and not node.is_draining and admits(node, spec)]
+        return [node for node in self.machine.nodes if is_open_to(node, spec)]
 
     def fits(self, spec: WorkloadSpec, nodes: Iterable[FleetNode], without: Task | None = None) -> bool:
         """Return whether a task would fit one of the nodes, if the task `without` had ended."""

@@ -61,6 +61,7 @@ class RevisionSteps(FleetTables):
             failure="",
             setbacks=0,
             retry_ms=0,
+            idle_ms=workload.idle_ms if spec.is_temporary else 0,
             due_wall_ms=workload.due_wall_ms if has_same_schedule else 0,
             scheduled_wall_ms=workload.scheduled_wall_ms if has_same_schedule else stamps.wall_ms,
         )

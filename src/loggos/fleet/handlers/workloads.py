@@ -147,13 +147,18 @@ class WorkloadHandlers(RevisionSteps):
         if workload == old:
             return
 
-        has_succeeded = any(run.revision == number and run.state is RunState.SUCCEEDED for run in self.runs_of(spec.name))
+        has_succeeded = bool(self._successful_run(workload))
         if spec.kind is Kind.TASK and not spec.cron and not has_succeeded:
             self._add_run(workload, stamps)
         stays_idle = spec.is_temporary and has_succeeded
         self.workloads.put(replace(workload, term=int(index), idle_ms=workload.idle_ms if stays_idle else 0))
         self._trim_revisions(spec.name)
         self._record(spec.name, stamps, f"applied revision {number}", user)
+
+    def _successful_run(self, workload: Workload) -> int:
+        """Return the id of a run in which the workload's revision has succeeded, or 0."""
+        runs = self.runs_of(workload.name)
+        return next((run.id for run in runs if run.revision == workload.revision and run.state is RunState.SUCCEEDED), 0)
 
     def _resumed(self, workload: Workload, stamps: Stamps) -> Workload:
         """Return the row of a stopped workload that runs again. Another service may have taken its stable revision's routes."""
@@ -270,7 +275,8 @@ class WorkloadHandlers(RevisionSteps):
         if run is None or any(self.tasks[task].holds_room for task in self.tasks_by_run.of(run.id)):
             raise CommandRejectedError(f"run {command.run} is not waiting for room")
         later = [each.id for each in self.runs_of(workload.name) if each.id > run.id and each.state is not RunState.SKIPPED]
-        successor = later[-1] if later else self._add_run(workload, stamps, run.due_wall_ms)
+        done = 0 if self.spec_of(workload).cron else self._successful_run(workload)  # a revert must not repeat it
+        successor = later[-1] if later else done or self._add_run(workload, stamps, run.due_wall_ms)
         self.workloads.put(replace(workload, term=int(index)))
         self._close_run(run, RunState.STOPPED, index, stamps)
         self._record(workload.name, stamps, f"run {run.id} found no room, so run {successor} takes its place")
