@@ -2,6 +2,8 @@
 
 import pytest
 
+from loggos.client.sql.session import SqlSession
+from loggos.client.sql.sources import Sources
 from tests.fleet.running import running_fleet
 
 
@@ -26,3 +28,14 @@ def client(live):
 def rows(client):
     """Runs a query, and returns its rows as tuples."""
     return lambda *query, **options: [tuple(row.values()) for row in client.sql(*query, **options).to_pylist()]
+
+
+@pytest.fixture
+def warnings():
+    return []
+
+
+@pytest.fixture
+def session(live, warnings):
+    with SqlSession(Sources(live.hosts, None), warn=warnings.append) as opened:
+        yield opened

@@ -50,7 +50,7 @@ def write_history(servers, topic):
     return producer
 
 
-def plain_read(servers, topic):
+def plain_read(servers, topic, count=115):
     """Return (partition, offset, key, n) of each record that a consumer gets from a topic of `write_history`."""
     rows = []
     unfinished = set(range(PARTITIONS))
@@ -65,5 +65,5 @@ def plain_read(servers, topic):
             else:
                 number = message.value() and json.loads(message.value())["n"]
                 rows.append((message.partition(), message.offset(), message.key().decode(), number))
-    assert len(rows) == 115
+    assert len(rows) == count
     return sorted(rows)

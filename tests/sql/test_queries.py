@@ -9,8 +9,6 @@ import pytest
 
 import loggos
 from loggos.client import SqlError, kafka_admin
-from loggos.client.sql.session import SqlSession
-from loggos.client.sql.sources import Sources
 from loggos.client.sql.topics import SAMPLE_RECORDS
 from loggos.client.streams.arrow_batches import OffsetsMissing
 from loggos.client.tables.catalog import LoggosCatalog
@@ -19,17 +17,6 @@ from tests.fleet.running import service, wait_for
 from tests.sql.records import create, delete_before, plain_read, write, write_history
 
 pytestmark = pytest.mark.process
-
-
-@pytest.fixture
-def warnings():
-    return []
-
-
-@pytest.fixture
-def session(live, warnings):
-    with SqlSession(Sources(live.hosts, None), warn=warnings.append) as opened:
-        yield opened
 
 
 def test_results_equal_a_consumers_after_aborts_tombstones_and_retention(servers, rows):
@@ -176,6 +163,7 @@ def test_system_tables(live, servers, rows):
         ("SELECT i.amont FROM topics.invoices i", "there is no column amont: did you mean amount?"),
         ("SELECT 1;\nSELECT *\nFORM t", 'line 3: syntax error at or near "t": did you mean FROM instead of form?'),
         ("FROM 'loggos://data/a.csv'", "write loggos:///PATH, with three slashes"),
+        ("FROM 'loggos:///data/*'", "use read_parquet('…'), read_csv('…') or read_json('…')"),
         ("-- nothing", "there is no statement: write for example SELECT * FROM system.topics"),
     ],
 )

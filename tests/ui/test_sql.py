@@ -62,6 +62,15 @@ def test_the_download_is_safe_for_a_spreadsheet(tab):
     assert Path(download.value.path()).read_text("utf-8") == "\ufeffitem,amount\n'=1+1,-4\n"
 
 
+def test_a_download_shows_its_warnings_first(tab, client):
+    client.topic("stock").send({"n": "many"})
+    tab.visit("/sql", query="SELECT sum(n) AS n -- all\nFROM topics.stock")
+    expect(run(tab, button="Download CSV")).to_contain_text("NULL where it is not an integer")
+    with tab.page.expect_download() as download:
+        tab.page.get_by_role("button", name="Download anyway").click()
+    assert Path(download.value.path()).read_text("utf-8") == "\ufeffn\n1\n"
+
+
 def test_browsing_the_tables_keeps_the_query(tab):
     main = tab.visit("/sql")
     tab.page.fill("[name=query]", "SELECT 1")

@@ -19,7 +19,7 @@ from loggos.base.errors import ConfigError
 from loggos.cli.exit_codes import warn
 from loggos.cli.framework import CLUSTER_VARIABLE, ProfileOption, choice_option, current_profile, default_cluster
 from loggos.cli.sql_output import FORMATS, choose_output, run_and_print
-from loggos.cli.topic import KAFKA_VARIABLE, Cluster, Servers, _bootstrap_servers
+from loggos.cli.topic import KAFKA_VARIABLE, Cluster, Servers, bootstrap_servers
 
 if TYPE_CHECKING:
     from loggos.client.sql.session import SqlSession
@@ -74,7 +74,7 @@ def _sources(cluster: str | None, kafka: str | None) -> Sources:
     from loggos.client.sql.sources import Sources
 
     implied = os.environ.get(CLUSTER_VARIABLE) or ("" if os.environ.get(KAFKA_VARIABLE) else default_cluster())
-    return Sources(cluster or ("" if kafka else implied), current_profile(), lambda: _bootstrap_servers(cluster, kafka))
+    return Sources(cluster or ("" if kafka else implied), current_profile(), lambda: bootstrap_servers(cluster, kafka))
 
 
 def _read_statements(query: str | None, file: Path | None) -> str | None:

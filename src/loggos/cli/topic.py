@@ -62,7 +62,7 @@ FormerReplication = Annotated[int, Option("--copies", hidden=True)]  # the relea
 _HEADINGS = {"copies": "replication", "behind": "under-replicated", "without_leader": "offline"}  # by JSON key
 
 
-def _bootstrap_servers(cluster: str | None, servers: str | None) -> str:
+def bootstrap_servers(cluster: str | None, servers: str | None) -> str:
     """Return the brokers' addresses, given the values of --cluster and --kafka. Raises CommandError if none can be reached."""
     if cluster is None and servers is None:
         servers = os.environ.get(KAFKA_VARIABLE)
@@ -103,7 +103,7 @@ def _kafka(cluster: str | None, servers: str | None, *, topic: str = "", group: 
     from loggos.protocols.kafka.client import Kafka, KafkaFailure
     from loggos.protocols.kafka.errors import Code
 
-    with Kafka(_bootstrap_servers(cluster, servers), profile=current_profile()) as kafka:
+    with Kafka(bootstrap_servers(cluster, servers), profile=current_profile()) as kafka:
         try:
             yield kafka
         except KafkaFailure as error:
@@ -125,7 +125,7 @@ def _topic(name: str, cluster: str | None, servers: str | None, partitioner: str
         with _kafka(cluster, servers) as kafka:
             kafka.brokers()
     fencing = {} if servers else task_kafka_settings(cluster or task_cluster())
-    brokers = BrokerAccess(_bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(profile) | fencing)
+    brokers = BrokerAccess(bootstrap_servers(cluster, servers), lambda: "", librdkafka_settings(profile) | fencing)
     try:
         yield Topic(brokers, name, bytes, partitioner)
     finally:
@@ -263,7 +263,7 @@ def remove_topic(
     """
     from loggos.client import kafka_admin
 
-    servers = _bootstrap_servers(cluster, kafka)
+    servers = bootstrap_servers(cluster, kafka)
     if not yes:
         typer.confirm(f"Delete topic {name} at {servers}, with all its records?", abort=True, err=True)
     with _kafka(None, servers, topic=name) as found:
@@ -317,7 +317,7 @@ def tail(
 
     if group == "":  # librdkafka would abort the process
         raise ConfigError("--group is empty: name a consumer group, or leave the option out")
-    servers = _bootstrap_servers(cluster, kafka)
+    servers = bootstrap_servers(cluster, kafka)
     try:
         with _topic(name, None, servers) as topic:
             for record in topic.read(group, start=start, timeout=quiet):
@@ -500,7 +500,7 @@ def remove_group(
     """
     from loggos.client import kafka_admin
 
-    servers = _bootstrap_servers(cluster, kafka)
+    servers = bootstrap_servers(cluster, kafka)
     if not yes:
         typer.confirm(f"Delete group {name} at {servers}, with its committed offsets?", abort=True, err=True)
     with _kafka(None, servers, group=name) as found:

@@ -237,7 +237,7 @@ class AsyncCluster(BaseCluster):
         """Run an SQL query in a thread, like `Cluster.sql`. Cancelling the task stops the query."""
         from loggos.client.sql.threads import query_in_thread
 
-        return await query_in_thread(self._sql_sources(None), query, parameters, since)
+        return await query_in_thread(self._sql_sources(), query, parameters, since)
 
     @overload
     async def config(self, path: str) -> AsyncConfig[Mapping[str, Any]]: ...

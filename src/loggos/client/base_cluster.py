@@ -16,7 +16,6 @@ from loggos.client.locking.watchdog import LockWatchdog
 from loggos.security.kafka_settings import librdkafka_settings, settings_like_kazoo
 
 if TYPE_CHECKING:  # these modules need fsspec or confluent-kafka, which are optional
-    from loggos.client.cluster import Cluster
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.client.fleet.service import Service
     from loggos.client.sql.sources import Sources
@@ -81,7 +80,7 @@ class BaseCluster(ABC):
                     self._brokers.close()
             return self._brokers
 
-    def _sql_sources(self, client: Cluster | None) -> Sources:
+    def _sql_sources(self) -> Sources:
         """Return what a query reads, with this client's settings. Raises SqlError if the extra `sql` is not installed."""
         from loggos.client.sql import require_extra
         from loggos.client.sql.sources import Sources
@@ -93,7 +92,7 @@ class BaseCluster(ABC):
             lambda: self._shared_brokers().servers(),
             kafka_settings=self._kafka_settings,
             files=self._new_file_system,
-            client=client,
+            client=self,
         )
 
     def _fail_records_if_rejected(self) -> None:

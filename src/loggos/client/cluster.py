@@ -360,7 +360,7 @@ class Cluster(BaseCluster):
 
         Raises `SqlError` if the query is wrong or `loggos[sql]` is not installed, and `TopicError` if a topic cannot be read.
         """
-        sources = self._sql_sources(self)
+        sources = self._sql_sources()
         from loggos.client.sql.session import SqlSession
 
         with SqlSession(sources, since) as session:

@@ -7,28 +7,31 @@ function MISFIT, so one odd record neither fails a query nor changes a sum unnot
 
 from __future__ import annotations
 
+import json
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final
-
-import msgspec
 
 from loggos.client.sql.statements import quote_name, quote_text
 
 MISFIT: Final = "loggos_misfit"  # takes a warning and the value, and returns true
 FIELDS_MAX: Final = 200  # the most frequent ones; every field costs time for every record
 STRUCT_FIELDS_MAX: Final = 32  # an object with more keys is probably a map, and stays JSON
-STRUCT_DEPTH_MAX: Final = 3  # deeper objects stay JSON, which bounds the recursion
+STRUCT_DEPTH_MAX: Final = 3  # deeper objects and arrays stay JSON, which bounds the recursion
+_EXACT_DOUBLES: Final = 2**53  # below this, a double holds every integer
+_ITEM: Final = ""  # in a path, any item of an array; a field without a name gets no column
 _KINDS: Final[tuple[type, ...]] = (dict, list, float, bool, str)  # the earlier one wins a tie
 
 
 def parse_objects(values: Iterable[bytes]) -> list[dict[str, Any]]:
-    """Return those of `values` that are JSON objects, decoded."""
+    """Return those of `values` that are JSON objects, decoded. Like DuckDB, this accepts the NaN that Python writes."""
     objects = []
     for value in values:
-        with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            objects.append(msgspec.json.decode(value, type=dict))
+        with suppress(ValueError, RecursionError):
+            if isinstance(decoded := json.loads(value.decode()), dict):
+                objects.append(decoded)
     return objects
 
 
@@ -41,52 +44,95 @@ class JsonColumns:
     def __init__(self, table: str, objects: Sequence[dict[str, Any]], reserved: Iterable[str]) -> None:
         self._table = table
         self._pointers: list[str] = []
-        self.expressions = self._members(objects, (), set(reserved))
+        self._field_count = 0
+        self.expressions = self._members("value", objects, (), set(reserved))
         pointers = ", ".join(map(quote_text, self._pointers))
         self.extraction = f"CASE WHEN json_valid(value) THEN json_extract_string(value, [{pointers}]) END" if pointers else "NULL"
 
-    def _members(self, objects: Sequence[dict[str, Any]], path: tuple[str, ...], taken: set[str]) -> dict[str, str]:
+    def _members(self, text: str, objects: Sequence[dict[str, Any]], path: tuple[str, ...], taken: set[str]) -> dict[str, str]:
         values: dict[str, list[Any]] = defaultdict(list)
         for each in objects:
             for key, value in each.items():
                 values[key].append(value)
-        frequent = set(sorted(values, key=lambda key: -len(values[key]))[:FIELDS_MAX])
-        members = {}
-        for key in values:
-            if key in frequent and key and key.isprintable():
-                name = key
-                while name.lower() in taken:  # SQL's names ignore case
-                    name = f"value_{name}"
-                taken.add(name.lower())
-                members[name] = self._expression(values[key], (*path, key))
-        return members
+        usable = [key for key in values if key and key.isprintable()]
+        names = _column_names(sorted(usable, key=lambda key: -len(values[key]))[:FIELDS_MAX], taken)
+        paths = {key: (*path, key) for key in values if key in names}
+        return {names[key]: self._expression(self._field(text, paths[key]), values[key], paths[key]) for key in paths}
 
-    def _expression(self, values: list[Any], path: tuple[str, ...]) -> str:
+    def _field(self, parent: str, path: tuple[str, ...]) -> str:
+        """Return SQL for the text of a field, given that for its object."""
+        self._field_count += 1
+        if _ITEM in path:
+            return f"json_extract_string(TRY_CAST({parent} AS JSON), {quote_text(_pointer(path[-1:]))})"
         self._pointers.append(_pointer(path))
-        text = f"fields[{len(self._pointers)}]"
+        return f"fields[{len(self._pointers)}]"
+
+    def _expression(self, text: str, values: list[Any], path: tuple[str, ...]) -> str:
         counts = Counter(float if type(value) is int else type(value) for value in values if value is not None)
         kind = max(_KINDS, key=lambda each: counts[each]) if counts else str
         if kind is str:
             return text
         if kind is dict:
             return self._object(text, [value for value in values if type(value) is dict], path)
+        if kind is list:
+            return self._array(text, [item for value in values if type(value) is list for item in value], path)
+        if kind is float and any(type(value) is float and math.isfinite(value) for value in values):
+            return self._double(text, path)
         expected, fits, converted = _conversion(text, kind, values)
         return f"CASE WHEN {fits} THEN {converted} {self._misfit(text, path, expected)} END"
 
     def _object(self, text: str, objects: list[dict[str, Any]], path: tuple[str, ...]) -> str:
         is_small = len({key for each in objects for key in each}) <= STRUCT_FIELDS_MAX
-        is_within_limits = len(path) <= STRUCT_DEPTH_MAX and len(self._pointers) < FIELDS_MAX
-        if is_small and is_within_limits and (members := self._members(objects, path, set())):
+        is_within_limits = len(path) <= STRUCT_DEPTH_MAX and self._field_count < FIELDS_MAX
+        if is_small and is_within_limits and (members := self._members(text, objects, path, set())):
             packed = ", ".join(f"{quote_name(name)} := {expression}" for name, expression in members.items())
             return f"CASE WHEN starts_with({text}, '{{') THEN struct_pack({packed}) {self._misfit(text, path, 'an object')} END"
         return as_json(text)
 
+    def _array(self, text: str, items: list[Any], path: tuple[str, ...]) -> str:
+        """Return SQL for a list whose items have a type. As JSON they would be compared as text, with 9 after 10."""
+        if len(path) > STRUCT_DEPTH_MAX + 1:
+            return as_json(text)
+        item = f"item{len(path)}"
+        converted = self._expression(item, items, (*path, _ITEM))
+        array = f"list_transform(json_extract_string({text}, '$[*]'), lambda {item}: {converted})"
+        is_array = f"starts_with({text}, '[') AND json_valid({text})"
+        return f"CASE WHEN {is_array} THEN {array} {self._misfit(text, path, 'an array')} END"
+
+    def _double(self, text: str, path: tuple[str, ...]) -> str:
+        number = f"TRY_CAST({text} AS DOUBLE)"
+        is_rounded = f"regexp_full_match({text}, '-?[0-9]+') AND printf('%.0f', {number}) <> {text}"
+        report = self._report(text, path, "has integers that a double rounds")
+        return (
+            f"CASE WHEN abs({number}) < {_EXACT_DOUBLES} THEN {number} WHEN {is_rounded} THEN if({report}, {number}, NULL) "
+            f"WHEN isfinite({number}) THEN {number} {self._misfit(text, path, 'a number')} END"
+        )
+
     def _misfit(self, text: str, path: tuple[str, ...], expected: str) -> str:
         """Return the last branches of a CASE, which give NULL and report the field unless it is absent."""
-        is_plain = len(path) == 1 and path[0].isidentifier()
-        original = f"value->>{quote_text(path[0] if is_plain else _pointer(path))}"
-        warning = f"{'.'.join(path)} in {self._table} is NULL where it is not {expected}: {original} has every value as text"
-        return f"WHEN {text} IS NULL THEN NULL WHEN {MISFIT}({quote_text(warning)}, {text}) THEN NULL"
+        return f"WHEN {text} IS NULL THEN NULL WHEN {self._report(text, path, f'is NULL where it is not {expected}')} THEN NULL"
+
+    def _report(self, text: str, path: tuple[str, ...], problem: str) -> str:
+        """Return SQL that warns about a field, and is true."""
+        name = "".join("[]" if key == _ITEM else f".{key}" for key in path)[1:]
+        outer = path[: path.index(_ITEM)] if _ITEM in path else path
+        is_plain = len(outer) == 1 and outer[0].isidentifier()
+        original = f"value->>{quote_text(outer[0] if is_plain else _pointer(outer))}"
+        warning = f"{name} in {self._table} {problem}: {original} has every value as text"
+        return f"{MISFIT}({quote_text(warning)}, {text})"
+
+
+def _column_names(keys: list[str], taken: set[str]) -> dict[str, str]:
+    """Return a name for each key. SQL ignores case, so an earlier key keeps its name, and a later one gets a prefix."""
+    own_names = {key.lower() for key in keys}
+    names = {}
+    for key in keys:
+        name = key
+        while name.lower() in taken or (name != key and name.lower() in own_names):
+            name = f"value_{name}"
+        taken.add(name.lower())
+        names[key] = name
+    return names
 
 
 def as_json(text: str) -> str:
@@ -99,16 +145,10 @@ def _pointer(path: tuple[str, ...]) -> str:
 
 
 def _conversion(text: str, kind: type, values: list[Any]) -> tuple[str, str, str]:
-    """Return the type of a field that is no object in words, SQL that checks `text` for it, and SQL that converts it."""
+    """Return the type of a boolean or integer field in words, SQL that checks `text` for it, and SQL that converts it."""
     if kind is bool:
         return "a boolean", f"{text} IN ('true', 'false')", f"{text} = 'true'"
-    if kind is list:
-        items = {type(item) for value in values if type(value) is list for item in value}
-        array = f"TRY_CAST(TRY_CAST({text} AS JSON) AS {'VARCHAR' if items == {str} else 'JSON'}[])"
-        return "an array", f"{array} IS NOT NULL", array
     number = f"TRY_CAST({text} AS DOUBLE)"
-    if any(type(value) is float for value in values):
-        return "a number", f"isfinite({number})", number
     is_huge = any(type(value) is int and value.bit_length() > 63 for value in values)
     integer = f"TRY_CAST({text} AS {'HUGEINT' if is_huge else 'BIGINT'})"
     return "an integer", f"{integer} = {number}", integer

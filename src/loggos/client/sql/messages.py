@@ -22,6 +22,8 @@ _UNKNOWN_COLUMN: Final = re.compile(r'(?:Referenced column|does not have a colum
 
 def unknown_table(written: str, known: Sequence[TableName]) -> str:
     """Return the message for a table that does not exist, with the most similar of the `known` ones."""
+    if "://" in written:
+        return f"the name {written} does not show a format: use read_parquet('…'), read_csv('…') or read_json('…')"
     schema, _, name = written.replace('"', "").partition(".")
     by_name = {table.name.lower(): table for table in reversed(known)}
     by_name |= {table.name.lower(): table for table in known if table.schema == schema}

@@ -20,6 +20,7 @@ from loggos.client.sql.files import ClusterFiles
 from loggos.client.sql.json_columns import MISFIT
 from loggos.client.sql.messages import explain, unknown_table
 from loggos.client.sql.results import Result
+from loggos.client.sql.saved_queries import SavedQueries
 from loggos.client.sql.sources import Sources
 from loggos.client.sql.statements import TableName, quote_name, rewrite, split_statements, words_of
 from loggos.client.sql.system import SYSTEM_TABLES, Request, read_system_table
@@ -49,7 +50,8 @@ _CONFINEMENT: Final = """
 _CONFINED_THREADS: Final = 2  # The machine may be a node of the cluster.
 _READING: Final = ("SELECT", "EXPLAIN", "MULTI")  # DuckDB's statement types; a PIVOT is the last
 _WITHOUT_RESULT: Final = ("CREATE", "DROP", "ALTER", "SET", "TRANSACTION")  # DuckDB returns only a heading or a count
-_CREATE_VIEW: Final = re.compile(r"create (?:or replace )?(?:temp\w* )?(?:view|macro) (?:if not exists )?(?:\w+ \. )*(\S+)")
+# DuckDB takes 12:00 for 12 hours, 20260131 for as many seconds, and 1M for a minute.
+_AMBIGUOUS_DURATION: Final = re.compile(r":|[\d.]\s*$|\d\s*M\b")
 
 
 class SqlSession:
@@ -73,7 +75,7 @@ class SqlSession:
         self._is_confined = confined_to_bytes is not None
         self._schemas: dict[TableName, str] = {}  # of the views, one for each table, because DuckDB's names ignore case
         self._columns: dict[TableName, list[str]] = {}  # for suggestions
-        self._user_views: dict[str, tuple[list[TableName], set[str]]] = {}  # the tables and words of each, by name
+        self._saved = SavedQueries()
         self._topics: list[TopicSource] = []  # of the running statement, like the next two
         self._warnings: dict[str, None] = {}
         self._cancelled = threading.Event()
@@ -146,7 +148,7 @@ class SqlSession:
         time_ms, duration_ms = self._database.execute(query, [str(self.since)]).fetchall()[0]
         if time_ms is not None:
             return int(time_ms)
-        if duration_ms is None or duration_ms < 0 or ":" in str(self.since):  # DuckDB takes 12:00 for 12 hours
+        if duration_ms is None or duration_ms < 0 or _AMBIGUOUS_DURATION.search(str(self.since)):
             raise SqlError(f"since {self.since!r} is neither a duration nor a time: write 30m, 2h, 7d or 2026-01-31T12:00")
         return int(time.time() * 1000 - duration_ms)
 
@@ -197,22 +199,15 @@ class SqlSession:
         parsed = self._database.extract_statements(statement)
         if self._is_confined and any(one.type.name not in _READING for one in parsed):
             raise SqlError("this query may only read: run other statements with `loggos sql`")
-        needed = list(tables)
-        all_words = set(words)
-        for name in self._user_views.keys() & {word.partition(" ")[0] for word in words}:
-            needed += self._user_views[name][0]
-            all_words |= self._user_views[name][1]
+        needed, all_words = self._saved.expand(tables, words)
         since_ms = self.since_ms()
-        for table in dict.fromkeys(needed) if words[:1] != ["drop"] else ():
+        for table in needed if words[:1] != ["drop"] else ():
             self._define(table, all_words, since_ms)
         if isinstance(parameters, Mapping):
             used = {name.lower() for one in parsed for name in one.named_parameters}
             parameters = {name: value for name, value in parameters.items() if name.lower() in used}
         relation = self._database.sql(statement, params=parameters or None)
-        if created := _CREATE_VIEW.match(" ".join(words)):
-            self._user_views[created[1]] = (needed, all_words)
-        elif words[:1] == ["drop"]:
-            self._user_views.pop(words[-1], None)
+        self._saved.record(tables, words)
         return None if parsed[-1].type.name in _WITHOUT_RESULT else relation
 
     def _show_tables(self) -> Any:
@@ -231,6 +226,8 @@ class SqlSession:
         try:
             if table.schema == "tables":
                 rows, view = table_view(self._sources, table.name, source)
+                if since_ms is not None:
+                    self._note(f"since does not narrow {table}: filter it with WHERE, such as on _time")
             elif table.schema == "system":
                 rows = self._system_rows(table, since_ms)
                 view = f"FROM {source}"

@@ -15,7 +15,7 @@ from loggos.protocols.kafka.client import Kafka
 from loggos.security.kafka_settings import librdkafka_settings
 
 if TYPE_CHECKING:
-    from loggos.client.cluster import Cluster
+    from loggos.client.base_cluster import BaseCluster
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.security.profile import Profile
 
@@ -35,7 +35,7 @@ class Sources:
         *,
         kafka_settings: Mapping[str, Any] | None = None,
         files: Callable[[], LoggosFileSystem] | None = None,
-        client: Cluster | None = None,
+        client: BaseCluster | None = None,
     ) -> None:
         self.cluster = cluster
         self.brokers = brokers or self._find_brokers
@@ -50,7 +50,9 @@ class Sources:
         self._opened.close()
 
     def kafka(self) -> Kafka:
-        """Return a new Kafka admin client, for a `with` block."""
+        """Return a new Kafka admin client, for a `with` block. Raises SqlError if it would lack the consumers' TLS."""
+        if self._profile is None and "ssl" in str(self.kafka_settings.get("security.protocol", "")).lower():
+            raise SqlError("listing topics and groups over TLS needs a profile: pass profile=, or query topics by name")
         return Kafka(self.brokers(), profile=self._profile)
 
     def fleet(self) -> FleetClient:
@@ -62,7 +64,7 @@ class Sources:
         found = self._setting("consolePort", "the admin API")
         return AdminClient([join_address(host, int(port)) for host, port in found], self._profile)
 
-    def client(self) -> Cluster:
+    def client(self) -> BaseCluster:
         """Return a client with a ZooKeeper session, which the catalog of tables needs."""
         from loggos.client.cluster import connect
 

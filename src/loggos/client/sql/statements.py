@@ -15,7 +15,7 @@ SCHEMAS: Final = ("topics", "latest", "tables", "system")
 
 _TOKEN: Final = re.compile(
     r"""
-      (?P<space>\s+|--[^\n]*|/\*.*?\*/)
+      (?P<space>\s+|--[^\r\n]*|/\*.*?\*/)
     | (?P<string>[eE]'(?:[^'\\]|\\.|'')*+'|'(?:[^']|'')*+'|\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$)
     | (?P<quoted>"(?:[^"]|"")*+")
     | (?P<unclosed>(?:['"]|/\*|\$(?:[^\W\d]\w*)?\$).*)
@@ -31,7 +31,7 @@ _BEFORE_TABLE: Final = {"join", "describe", "desc", "summarize", "show", "table"
 _AFTER_FROM_CLAUSE: Final = {"select", "where", "group", "having", "window", "qualify", "order", "limit", "returning", "values"}
 _FUNCTIONS_WITH_FROM: Final = {"extract", "trim", "substring", "overlay"}
 _BEFORE_OPERAND: Final = {
-    *"([,=<>+-/|:",
+    *"([,=<>+-/%|:",
     *("select", "distinct", "by", "where", "having", "qualify", "on", "and", "or", "not", "between"),
     *("case", "when", "then", "else", "exclude"),
 }

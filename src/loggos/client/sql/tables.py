@@ -25,4 +25,9 @@ def table_view(sources: Sources, name: str, source: str) -> tuple[Any, str]:
     if snapshot.files:
         urls = ", ".join(quote_text(f"loggos://{glob.escape(file.path)}") for file in snapshot.files)
         rows += f" UNION ALL BY NAME FROM read_parquet([{urls}], union_by_name = true, hive_partitioning = false)"
-    return snapshot.schema.empty_table(), f"SELECT {', '.join(map(quote_name, snapshot.schema.names))} FROM ({rows})"
+    schema = snapshot.schema
+    columns = {column: quote_name(column) for column in schema.names}
+    for column, escaped in snapshot.escaped_names.items():
+        schema = schema.append(schema.field(column).with_name(escaped))
+        columns[column] = f"coalesce({quote_name(column)}, {quote_name(escaped)}) AS {quote_name(column)}"
+    return schema.empty_table(), f"SELECT {', '.join(columns.values())} FROM ({rows})"

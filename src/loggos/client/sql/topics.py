@@ -10,7 +10,7 @@ import threading
 from collections.abc import Collection, Generator, Iterator
 from contextlib import closing
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -56,7 +56,9 @@ class TopicSource:
         with self._new_reader({**self._settings, **_SAMPLING}) as reader:
             whole = reader.ranges(table.name)
             self._ranges = whole if self._since_ms is None else reader.ranges(table.name, self._since_ms)
-            self._sample = _sample(reader, table.name, whole)
+            self._sample = parse_objects(_sample(reader, table.name, self._ranges))
+            if self._ranges != whole:  # A query must not lose a column just because a period was quiet.
+                self._sample += _other_fields(parse_objects(_sample(reader, table.name, whole)), self._sample)
 
     def __arrow_c_schema__(self) -> object:
         return self._schema.__arrow_c_schema__()
@@ -66,10 +68,9 @@ class TopicSource:
 
     def view(self, source: str) -> str:
         """Return the query that defines the table, given the name under which this object is registered."""
-        objects = parse_objects(self._sample)
-        fields = JsonColumns(str(self._table), objects, (*_COLUMNS, *_COLUMNS_ON_REQUEST))
+        fields = JsonColumns(str(self._table), self._sample, (*_COLUMNS, *_COLUMNS_ON_REQUEST))
         columns = {name: quote_name(name) for name in _COLUMNS}
-        if objects or "->" in self._words:
+        if self._sample or "->" in self._words:
             columns["value"] = as_json("value")
         columns |= {name: name for name in _COLUMNS_ON_REQUEST if name in self._words}
         columns |= fields.expressions
@@ -116,6 +117,12 @@ def _with_text(batch: pa.RecordBatch) -> pa.RecordBatch:
             texts = [None if data is None else data.decode(errors="backslashreplace") for data in raw.to_pylist()]
             columns[name] = pa.array(texts, pa.string())
     return pa.record_batch(columns)
+
+
+def _other_fields(objects: list[dict[str, Any]], recent: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return `objects` without the fields that the `recent` ones give a type. Nested objects stay, for their own fields."""
+    typed = {key.lower() for each in recent for key, value in each.items() if not isinstance(value, dict | list | None)}
+    return [{key: value for key, value in each.items() if key.lower() not in typed} for each in objects]
 
 
 def _sample(reader: BatchReader, topic: str, ranges: list[OffsetRange]) -> list[bytes]:

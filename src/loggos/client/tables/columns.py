@@ -38,6 +38,7 @@ _ALIASES: Final = {
     "timestamptz": "timestamp",
 }
 _INFERRED: Final = {bool: "boolean", int: "bigint", float: "double", str: "text", list: "json", dict: "json"}
+_HUGE_INTEGER: Final = f"decimal({_DECIMAL_DIGITS_MAX},0)"  # Half of all unsigned 64-bit hashes exceed a bigint.
 # The specification's metadata columns. Spark refuses to read a table's own column with such a name.
 _RESERVED: Final = frozenset({"_file", "_pos", "_deleted", "_spec_id", "_partition", "_row_id", "_last_updated_sequence_number"})
 
@@ -107,14 +108,21 @@ def infer_columns(objects: Iterable[Mapping[str, Any]], existing: Sequence[Colum
     for fields in objects:
         for name, value in fields.items():
             if value is not None and name not in known:
-                seen[name][_INFERRED[type(value)]] += 1
+                seen[name][_inferred_type(value)] += 1
     columns = list(existing)
     for name, counts in sorted(seen.items(), key=lambda item: -item[1].total()):
         if counts["double"]:
-            counts["double"] += counts.pop("bigint", 0)
+            counts["double"] += counts.pop("bigint", 0) + counts.pop(_HUGE_INTEGER, 0)
+        elif counts[_HUGE_INTEGER]:
+            counts[_HUGE_INTEGER] += counts.pop("bigint", 0)
         if len(columns) < INFERRED_COLUMNS_MAX and not name_problem(name, columns):
             columns.append(Column(name, counts.most_common(1)[0][0]))
     return columns[len(existing) :]
+
+
+def _inferred_type(value: Any) -> str:
+    is_huge = type(value) is int and not -(2**63) <= value < 2**63 and abs(value) < 10**_DECIMAL_DIGITS_MAX
+    return _HUGE_INTEGER if is_huge else _INFERRED[type(value)]
 
 
 def name_problem(name: str, existing: Sequence[Column]) -> str:

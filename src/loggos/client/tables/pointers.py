@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kazoo.exceptions import BadVersionError, KazooException, NoAuthError, NodeExistsError, NoNodeError, RolledBackError
 
 from loggos.base.errors import ClientError
+from loggos.client.cluster import Cluster
 from loggos.client.connection.driver import ThreadDriver, run_sync
 from loggos.client.connection.retry import with_retry
 from loggos.client.connection.server_errors import explain_error
@@ -28,7 +29,7 @@ from loggos.client.errors import Refused, VersionChanged, combined_error
 from loggos.client.tables.reader_settings import nameservice_of
 
 if TYPE_CHECKING:
-    from loggos.client.cluster import Cluster
+    from loggos.client.base_cluster import BaseCluster
     from loggos.client.files.filesystem import LoggosFileSystem
 
 ROOT: Final = "/loggos/tables"
@@ -88,11 +89,18 @@ class Pointers:
     VersionChanged if another client's came first, and OutcomeUnknown if its reply is lost.
     """
 
-    def __init__(self, cluster: Cluster, files: LoggosFileSystem | None = None) -> None:
+    def __init__(self, cluster: BaseCluster, files: LoggosFileSystem | None = None) -> None:
         self._files = files
         self._cluster = cluster
-        self._kazoo = cluster.kazoo
+        self._kazoo = cluster._session.client
         self._driver = ThreadDriver(cluster._session)
+
+    @property
+    def files(self) -> LoggosFileSystem:
+        """The file system that holds the tables. Its calls block, even if the connection is for asyncio."""
+        if self._files is None:
+            self._files = self._cluster.fs if isinstance(self._cluster, Cluster) else self._cluster._new_file_system()
+        return self._files
 
     def names(self) -> list[str]:
         """Return the names of all tables, sorted."""
@@ -124,7 +132,7 @@ class Pointers:
     def metadata(self, pointer: Pointer) -> dict[str, Any]:
         """Return the Iceberg table metadata that the pointer names, as parsed JSON. Raises OSError or TableError."""
         try:
-            metadata = json.loads((self._files or self._cluster.fs).cat_file(path_of(pointer.location)))
+            metadata = json.loads(self.files.cat_file(path_of(pointer.location)))
         except ValueError:
             metadata = None
         if not isinstance(metadata, dict):
@@ -165,7 +173,7 @@ class Pointers:
     def purge(self, pointer: Pointer) -> None:
         """Delete a table's pointer, provided that it is still current, and then all files of the table."""
         parent = f"{FILES_ROOT}/{pointer.name}"
-        files = self._files or self._cluster.fs
+        files = self.files
         # Listed before the pointer goes, so that the directory of a new table with this name is not among them.
         directories = files.ls(parent) if files.exists(parent) else []
         self.delete(pointer)

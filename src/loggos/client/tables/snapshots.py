@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.manifest import DataFileContent, FileFormat
+from pyiceberg.schema import Schema, index_by_id, make_compatible_name
+from pyiceberg.serializers import FromInputFile
 
-from loggos.client.tables.catalog import LoggosCatalog
-from loggos.client.tables.pointers import TableError, path_of
+from loggos.client.tables.file_io import TableFileIO
+from loggos.client.tables.pointers import Pointers, TableError, path_of
 
 if TYPE_CHECKING:
-    from loggos.client.cluster import Cluster
+    from loggos.client.base_cluster import BaseCluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,34 +32,55 @@ class TableSnapshot:
     """A table's contents at one commit. `snapshot_id` is None if nothing was ever written to the table.
 
     A file lacks the columns that were added after it was written, and all files may lack one. Such values are null.
+    `escaped_names` has the other name that a column may have in a file: Spark and pyiceberg store "a-b" as "a_x2Db".
     """
 
     snapshot_id: int | None
     schema: pa.Schema
     files: tuple[SnapshotFile, ...]
+    escaped_names: dict[str, str]
 
 
-def read_snapshot(cluster: Cluster, name: str, snapshot_id: int | None = None) -> TableSnapshot:
+def read_snapshot(cluster: BaseCluster, name: str, snapshot_id: int | None = None) -> TableSnapshot:
     """Return a snapshot of the table `name`, by default the current one, with the table's current schema.
 
     Raises TableNotFound, or TableError if reading the files' columns by name would give wrong rows.
     """
-    catalog = LoggosCatalog(cluster=cluster)
-    table = catalog.table_at(catalog.pointers.get(name))
-    snapshot = table.current_snapshot() if snapshot_id is None else table.snapshot_by_id(snapshot_id)
+    pointers = Pointers(cluster)
+    io = TableFileIO(fs=pointers.files)
+    metadata = FromInputFile.table_metadata(io.new_input(pointers.get(name).location))
+    snapshot = metadata.current_snapshot() if snapshot_id is None else metadata.snapshot_by_id(snapshot_id)
     if snapshot is None and snapshot_id is not None:
         raise TableError(f"table {name} has no snapshot {snapshot_id}: `loggos table show {name}` lists those that are kept")
-    if has_renamed_columns(table.metadata):
+    if has_renamed_columns(metadata):
         raise TableError(f"a column of table {name} was renamed or replaced: read the table with pyiceberg or Spark")
-    manifests = snapshot.manifests(table.io) if snapshot else []
-    files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(table.io)]
+    if unmatched := _unmatched_name(metadata.schema()):
+        raise TableError(f"SQL cannot identify the field {unmatched!r} of table {name}: read the table with pyiceberg or Spark")
+    manifests = snapshot.manifests(io) if snapshot else []
+    files = [entry.data_file for manifest in manifests for entry in manifest.fetch_manifest_entry(io)]
     if any(file.content != DataFileContent.DATA or file.file_format != FileFormat.PARQUET for file in files):
         raise TableError(f"table {name} has delete files, or files that are not Parquet: read it with pyiceberg or Spark")
     return TableSnapshot(
         snapshot.snapshot_id if snapshot else None,
-        schema_to_pyarrow(table.schema(), include_field_ids=False),
+        schema_to_pyarrow(metadata.schema(), include_field_ids=False),
         tuple(SnapshotFile(path_of(file.file_path), file.record_count, file.file_size_in_bytes) for file in files),
+        _escaped_names(metadata.schema()),
     )
+
+
+def _escaped_names(schema: Schema) -> dict[str, str]:
+    taken = {field.name.lower() for field in schema.fields}
+    escaped = {field.name: make_compatible_name(field.name) for field in schema.fields}
+    return {name: other for name, other in escaped.items() if other.lower() not in taken}
+
+
+def _unmatched_name(schema: Schema) -> str | None:
+    """Return a column's name that differs from another only by case, or a nested one that is escaped in the files."""
+    columns = {field.name.lower(): field.name for field in schema.fields}
+    twins = [field.name for field in schema.fields if columns[field.name.lower()] != field.name]
+    top_level = {field.field_id for field in schema.fields}
+    nested = [field.name for field_id, field in index_by_id(schema).items() if field_id not in top_level]
+    return next(iter(twins + [name for name in nested if make_compatible_name(name) != name]), None)
 
 
 def has_renamed_columns(metadata: Any) -> bool:

@@ -45,6 +45,8 @@ def download_csv(request: Request) -> View | Download:
         return _failure(str(error), command)
     if result.cut_at:
         return _failure(f"a download can have at most {result.cut_at}: add a LIMIT, or use the command below", command)
+    if result.warnings and not request.text("anyway", ""):
+        return View("sql/warnings.html", "Warnings", {"warnings": result.warnings}, refresh_s=0)
     text = "".join(csv_lines(result.columns, result.is_number, result.rows, is_for_spreadsheet=True))
     return Download("result.csv", iter([text.encode()]))
 

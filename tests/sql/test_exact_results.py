@@ -1,0 +1,169 @@
+"""Queries whose result could be wrong without any error. Links name the public bug reports that a test replays."""
+
+import asyncio
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
+
+import loggos
+from loggos.client import SqlError, kafka_admin
+from loggos.client.sql.topics import SAMPLE_RECORDS
+from loggos.client.tables.catalog import LoggosCatalog
+from loggos.client.tables.columns import parse_columns
+from loggos.client.tables.pointers import TableError
+from loggos.client.tables.sink import Sink, SinkOptions, source_of, store_of
+from loggos.protocols.kafka.client import Kafka
+from tests.fleet.running import wait_for
+from tests.sql.records import PARTITIONS, plain_read, write, write_history
+
+pytestmark = pytest.mark.process
+
+
+def sink(client, name, columns=""):
+    Sink(source_of(client, name), store_of(client, name), SinkOptions(columns and parse_columns(columns))).run()
+
+
+def test_a_name_belongs_to_its_most_frequent_spelling(servers, rows):
+    """https://github.com/duckdb/duckdb/issues/13807"""
+    write(servers, "spelled", [{"Amount": 1, "time": 2, "value_time": 3}, {"amount": 10}, {"amount": 10}])
+    query = "SELECT sum(amount), sum(value_Amount), sum(value_time), sum(value_value_time) FROM topics.spelled"
+    assert rows(query) == [(20, 1, 3, 2)]
+
+
+def test_a_large_integer_among_fractions_is_not_rounded_in_silence(servers, session, warnings):
+    """https://github.com/duckdb/duckdb/issues/25828"""
+    write(servers, "mixed", [{"n": 1.5, "exact": 1e300}, {"n": 2**53 + 1, "exact": 2**60}])
+    assert session.table("SELECT n, exact FROM topics.mixed").to_pydict() == {"n": [1.5, 2**53], "exact": [1e300, 2**60]}
+    assert [warning.partition(":")[0] for warning in warnings] == ["n in topics.mixed has integers that a double rounds"]
+
+
+def test_the_items_of_lists_are_typed(servers, rows):
+    value = {"ints": [9, 10, None, 2**60 + 1], "floats": [9, 10.5], "texts": ["a", None], "flags": [True], "grid": [[1], []]}
+    value["lines"] = [{"price": 9, "to": {"city": "Rome"}}, {"price": 10, "to": None}]
+    write(servers, "lists", [value])
+    assert rows(f"SELECT {', '.join(value)} FROM topics.lists") == [tuple(value.values())]
+    assert rows("SELECT max(line.price), max(list_max(floats)) FROM topics.lists, unnest(lines) t(line)") == [(10, 10.5)]
+
+
+def test_an_item_that_does_not_fit_is_reported(servers, session, warnings):
+    write(servers, "odd-items", [{"l": [1, 2, "n/a"]}])
+    assert session.table("SELECT l FROM topics.odd-items").to_pylist() == [{"l": [1, 2, None]}]
+    assert "value->>'l'" in warnings[0]
+
+
+def test_pythons_nan_costs_only_its_own_field(servers, session, warnings):
+    write(servers, "nan", [{"a": 1, "b": float("nan")}])
+    assert session.table("SELECT a, b FROM topics.nan").to_pylist() == [{"a": 1, "b": None}]
+    assert len(warnings) == 1
+
+
+def test_since_samples_the_records_that_it_selects(servers, rows):
+    write(servers, "retyped", [{"n": "old", "former": 1}] * SAMPLE_RECORDS, timestamp=1_000)
+    write(servers, "retyped", [{"n": 9}, {"n": 10}])
+    assert rows("SELECT max(n), max(former) FROM topics.retyped", since="1h") == [(10, None)]
+
+
+@pytest.mark.parametrize("since", ["5", "2026", "20260131", "1767225600000", "1M"])
+def test_an_ambiguous_since_is_rejected(rows, since):
+    with pytest.raises(SqlError, match="neither a duration nor a time"):
+        rows("SELECT 1", since=since)
+
+
+def test_since_says_that_it_does_not_narrow_a_table(client, session, warnings):
+    LoggosCatalog(cluster=client).create_table("whole", pa.schema([("a", pa.int64())]))
+    session.since = "1h"
+    session.table("FROM tables.whole")
+    assert "does not narrow tables.whole" in warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("definition", "query"),
+    [
+        ("CREATE VIEW a AS SELECT 1 n; CREATE VIEW b AS FROM a; CREATE OR REPLACE VIEW a AS {}", "FROM b"),
+        ("CREATE VIEW a AS {}; ALTER VIEW a RENAME TO b", "FROM b"),
+        ("CREATE VIEW a AS {}; CREATE VIEW IF NOT EXISTS a AS SELECT 1", "FROM a"),
+        ("CREATE FUNCTION f() AS TABLE {}", "FROM f()"),
+        ("PREPARE p AS {}", "EXECUTE p"),
+    ],
+)
+def test_saved_queries_stay_current(servers, session, definition, query):
+    write(servers, "saved", [1])
+    session.table(definition.format("SELECT end_offset n FROM system.partitions WHERE topic = 'saved'"))
+    before = session.table(query)[0][0].as_py()
+    write(servers, "saved", [1])
+    assert session.table(query)[0][0].as_py() == before + 1
+
+
+def test_a_carriage_return_ends_a_comment(rows):
+    assert rows("FROM range(3) -- why\rWHERE range = 1") == [(1,)]
+
+
+def test_columns_whose_names_other_writers_escape(servers, client, rows):
+    """https://github.com/apache/iceberg-python/issues/584 and https://github.com/apache/iceberg-python/pull/109"""
+    write(servers, "escaped", [{"id:a.b-c": 1}])
+    sink(client, "escaped")
+    catalog = LoggosCatalog(cluster=client)
+    assert catalog.load_table("escaped").scan().to_arrow()["id:a.b-c"].to_pylist() == [1]
+    assert rows('SELECT "id:a.b-c" FROM tables.escaped') == [(1,)]
+    flat = pa.table({"id:a.b-c": [2], "2nd": [3]})
+    catalog.create_table("flat", flat.schema).append(flat)
+    assert client.sql("FROM tables.flat").to_pylist() == flat.to_pylist()
+
+
+@pytest.mark.parametrize(("name", "columns"), [("nested", {"s": [[{"x-y": 1}]]}), ("twins", {"a": [1], "A": [2]})])
+def test_columns_that_cannot_be_matched_by_name_are_rejected(client, rows, name, columns):
+    """https://github.com/duckdb/duckdb/issues/3686"""
+    LoggosCatalog(cluster=client).create_table(name, pa.table(columns).schema)
+    with pytest.raises(TableError, match="pyiceberg or Spark"):
+        rows(f"FROM tables.{name}")
+
+
+def test_decimals_keep_their_scales_in_a_table_with_capitals(servers, client, rows):
+    """https://github.com/apache/iceberg-python/issues/751 and 1979, and databricks/iceberg-kafka-connect's issue 348."""
+    number = "1234.5678901234567891"
+    write(servers, "supplyPlan", [dict.fromkeys(("aB", "c", "d"), number)])
+    sink(client, "supplyPlan", "aB decimal(32,16), c decimal(32,2), d decimal(9,2)")
+    assert rows("SELECT ab, c, d FROM tables.supplyPlan") == [(Decimal(number), Decimal("1234.57"), Decimal("1234.57"))]
+
+
+def test_a_sink_infers_a_column_that_holds_unsigned_64_bit_integers(servers, client, rows):
+    write(servers, "hashes", [{"hash": number} for number in (1, 2, 2**64 - 1)])
+    sink(client, "hashes")
+    assert rows("SELECT hash FROM tables.hashes ORDER BY _offset") == [(1,), (2,), (2**64 - 1,)]
+
+
+def test_system_tables_do_not_fall_back_to_plain_text(live):
+    with live.cluster.connect(kafka_settings={"security.protocol": "SSL"}) as cluster, pytest.raises(SqlError, match="profile"):
+        cluster.sql("FROM system.topics")
+
+
+def test_asyncio_reads_tables_with_the_sessions_credentials(live, client):
+    LoggosCatalog(cluster=client).create_table("guarded", pa.schema([("a", pa.int64())]))
+    client.kazoo.set_acls("/loggos/tables/guarded", [make_digest_acl("ada", "secret", all=True)])
+
+    async def main():
+        async with loggos.connect_async(live.hosts, auth=[("digest", "ada:secret")]) as cluster:
+            try:
+                return await cluster.sql("FROM tables.guarded")
+            finally:
+                cluster.kazoo.set_acls("/loggos/tables/guarded", OPEN_ACL_UNSAFE)
+
+    assert asyncio.run(main()).column_names == ["a"]
+
+
+@pytest.mark.full
+def test_results_equal_a_consumers_after_compaction(servers, client, rows):
+    settings = {"cleanup.policy": "compact,delete", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
+    with Kafka(servers) as kafka:
+        kafka_admin.create(kafka, "compacted", PARTITIONS, 0, settings)
+    write_history(servers, "compacted")
+    for partition in (0, 1):
+        write(servers, "compacted", [{"n": 0}], key=f"last{partition}", partition=partition)
+    wait_for(lambda: rows("SELECT count(*) = count(DISTINCT key) FROM topics.compacted") == [(True,)], "compaction")
+    expected = plain_read(servers, "compacted", count=22)
+    assert rows("SELECT partition, offset, key, n FROM topics.compacted ORDER BY ALL") == expected
+    assert rows("SELECT partition, offset, key, n FROM latest.compacted ORDER BY ALL") == [r for r in expected if None not in r]
+    sink(client, "compacted")
+    assert rows("SELECT _topic_partition, _offset, decode(_key), n FROM tables.compacted ORDER BY ALL") == expected
