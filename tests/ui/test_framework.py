@@ -3,6 +3,7 @@
 import errno
 import os
 import socket
+import subprocess
 import threading
 from typing import Annotated
 
@@ -120,6 +121,12 @@ def test_only_an_open_connection_has_an_owner(find):
             ends = (client.getsockname(), client.getpeername())
             assert find(*ends) == os.geteuid()
         assert find(*ends) is None
+
+
+@pytest.mark.parametrize("word", ["it's $HOME", "a\r\nb", "\x1bab\\n'é!", "\u202e1"])
+def test_a_displayed_word_reaches_the_command_unchanged(word):
+    shown = formatting.printable(formatting.shell_word(word))
+    assert subprocess.check_output(["bash", "-c", f"printf %s {shown}"]) == word.encode()
 
 
 class Resize(Action, frozen=True):

@@ -171,11 +171,15 @@ class NodeProcess:
         await self._report_write_rejections(node)
 
     def _supervise_web_console(self, http_port: int) -> None:
-        """Listen for browsers if the configuration has a [console] section. Raises ConfigError."""
+        """Listen for browsers if the configuration has a [console] section. A port that is taken does not stop the node."""
         config = self.config
         if config.console is not None:
             settings = settings_of(config, (join_address(reachable_host(config.host), http_port),))
-            listener = listen_for_console(config.ui_host, config.console.port)
+            try:
+                listener = listen_for_console(config.ui_host, config.console.port)
+            except ConfigError as error:
+                self.log("web console", why=f"{error}; the node runs without a console until it is restarted")
+                return
             self._web_console = ConsoleSupervisor(listener, settings, lambda why: self.log("web console", why=why))
             self._web_console.attach(asyncio.get_running_loop())
 
@@ -266,7 +270,7 @@ def run_node(
             return await process.main()
 
     try:
-        check_ports_free(config)  # before the node creates a file or joins its cluster
+        check_ports_free(config, needs_web_console=False)  # before the node creates a file or joins its cluster
         preforked = prefork_children(config) if make_env is HostEnvironment else []
         return run(main)
     except LoggosError as error:

@@ -39,7 +39,7 @@ def ports_of(base: int, number: int) -> Ports:
     return Ports(zookeeper=start + ZOOKEEPER, console=start + CONSOLE, peer=start + PEER)
 
 
-def check_ports_free(config: NodeConfig) -> None:
+def check_ports_free(config: NodeConfig, *, needs_web_console: bool = True) -> None:
     """Raise ConfigError if the node could not listen on one of its ports, or two of them are equal.
 
     A port can still be taken after this check; the node then reports that when it starts to listen.
@@ -55,7 +55,8 @@ def check_ports_free(config: NodeConfig) -> None:
         *([("web console", config.console.port)] if config.console else []),
     ):
         try:
-            try_listening(host, port)
+            if needs_web_console or name != "web console":
+                try_listening(host, port)
         except OSError as error:
             raise ConfigError(describe_listen_error(name, host, port, error)) from None
         other = wanted.setdefault(port, name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from datetime import UTC, datetime
 from typing import Final
 
@@ -28,6 +29,14 @@ def hex_dump(data: bytes, start: int = 0) -> str:
         letters = re.sub(rb"[^ -~]", b".", row).decode()
         lines.append(f"{start + offset:08x}  {row.hex(' '):<{3 * _HEX_WIDTH}} |{letters}|")
     return "\n".join(lines)
+
+
+def shell_word(word: str) -> str:
+    """Quote a word for a shell. Characters that a page would change are written as bytes in `$'…'`, which bash and zsh read."""
+    if not _UNPRINTABLE.search(word):
+        return shlex.quote(word)
+    escaped = word.encode(errors="surrogatepass").decode("latin-1").encode("unicode_escape").decode()
+    return "$'" + escaped.replace("'", r"\x27").replace("!", r"\x21") + "'"
 
 
 def number(value: float | None) -> str:

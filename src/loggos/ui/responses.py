@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Final
 from urllib.parse import quote
 
@@ -15,6 +14,7 @@ from loggos.ui.actions import Action
 from loggos.ui.area import REFRESH_S, Download, Page, View
 from loggos.ui.areas import MENU
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
+from loggos.ui.formatting import shell_word
 from loggos.ui.rendering import render
 from loggos.ui.request import Request, link
 
@@ -86,4 +86,4 @@ def run_action(action: type[Action], request: Request, client: str = "") -> Resp
 
 
 def _command_line(action: Action) -> str:
-    return shlex.join(["loggos", *action.command()])
+    return " ".join(map(shell_word, ["loggos", *action.command()]))

@@ -8,9 +8,11 @@ one end of a socket pair, the lifeline, and notice the other's exit as its end o
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -21,6 +23,8 @@ from loggos.host.signals import describe_exit_code
 from loggos.ui.settings import Settings
 
 STOP_TIMEOUT_S: Final = 2.0  # longer than the console takes to end its sessions
+PAUSE_S: Final = 1.0  # after a failure; a node without free descriptors cannot even reject a connection, and would spin
+CRASH_LOOP_S: Final = 60.0  # two deaths within this time suggest that the console dies while it starts, as without memory
 
 
 class ConsoleSupervisor:
@@ -33,6 +37,8 @@ class ConsoleSupervisor:
         self._process: subprocess.Popen[bytes] | None = None
         self._watched = listener  # or the lifeline, while there is a process
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._pause: asyncio.TimerHandle | None = None
+        self._ended_s = -math.inf
         listener.setblocking(False)
 
     def fileno(self) -> int:
@@ -45,7 +51,7 @@ class ConsoleSupervisor:
         def on_readable() -> None:
             loop.remove_reader(self.fileno())
             self.handle()
-            self.attach(loop)
+            self._pause = loop.call_later(0 if self._process else PAUSE_S, self.attach, loop)
 
         self._loop = loop
         loop.add_reader(self.fileno(), on_readable)
@@ -60,8 +66,9 @@ class ConsoleSupervisor:
         self._watched.close()
         self._watched = self._listener
         self._notify(f"the console has ended: {describe_exit_code(code)}; the next request starts it again")
-        if code > 0:
+        if code > 0 or time.monotonic() - self._ended_s < CRASH_LOOP_S:
             self._reject_waiting()
+        self._ended_s = time.monotonic()
 
     def _start(self) -> None:
         from loggos.host.processes import child_environment  # imported late, so that a start does not load psutil
@@ -97,6 +104,8 @@ class ConsoleSupervisor:
 
     def stop(self) -> None:
         """End the process, and free the port."""
+        if self._pause is not None:
+            self._pause.cancel()
         if self._loop is not None:
             self._loop.remove_reader(self.fileno())
         if self._process is not None:

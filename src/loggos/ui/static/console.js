@@ -4,9 +4,9 @@
 // response that is an attachment. So does a link with the attribute "download".
 
 import "./charts.js";
-import { openDialog, runAction, toast } from "./dialogs.js";
+import { cancelDialog, openDialog, runAction, toast } from "./dialogs.js";
 import { load, navigate, start } from "./pages.js";
-import { elementOf, request } from "./server.js";
+import { attachmentName, elementOf, request, save } from "./server.js";
 
 const menuButton = document.querySelector("#menu-button");
 
@@ -28,12 +28,15 @@ function switchTheme() {
 }
 
 async function showOrSave(response, target) {
-  const name = response.headers.get("Content-Disposition")?.split("''")[1];
   if (response.headers.has("Loggos-Sign-In")) return load();
-  if (!name) return target ? target.replaceChildren(await elementOf(response)) : toast((await elementOf(response)).textContent);
-  const href = URL.createObjectURL(await response.blob());
-  Object.assign(document.createElement("a"), { href, download: decodeURIComponent(name) }).click();
-  URL.revokeObjectURL(href);
+  if (attachmentName(response)) return save(response);
+  const element = await elementOf(response);
+  return target ? target.replaceChildren(element) : toast(element.textContent);
+}
+
+function reload() {
+  cancelDialog();
+  return load();
 }
 
 async function signIn(form, fields = form) {
@@ -86,14 +89,20 @@ document.addEventListener("change", async ({ target }) => {
 
 document.addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
-  if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.target.form?.requestSubmit();
-  if (event.key === "/" && search && !event.target.matches("input, select, textarea")) {
+  const isInField = event.target.matches("input, select, textarea");
+  if (event.key === "Enter" && (event.ctrlKey || event.metaKey) && isInField) event.target.form?.requestSubmit();
+  if (event.key === "/" && search && !isInField) {
     event.preventDefault();
     search.focus();
   }
 });
 
+document.querySelector(".skip").addEventListener("click", (event) => {
+  event.preventDefault(); // Following the link would add an entry to the history.
+  document.querySelector("main").focus();
+});
+
 addEventListener("unhandledrejection", (event) => toast(event.reason.message));
-addEventListener("storage", (event) => event.key === "token" && load()); // Another tab has signed in or out.
-addEventListener("popstate", () => location.hash === "#main" || load());
+addEventListener("storage", (event) => event.key === "token" && reload()); // Another tab has signed in or out.
+addEventListener("popstate", reload);
 start();

@@ -6,6 +6,7 @@ import { elementOf, request } from "./server.js";
 const TOAST_MS = 8000;
 const dialog = document.querySelector("#dialog");
 let toastTimer;
+let openings = 0;
 let previews = 0;
 
 export function toast(message) {
@@ -16,17 +17,47 @@ export function toast(message) {
 }
 
 export async function openDialog(url) {
-  await show(await request(url));
+  const own = ++openings;
+  const address = location.href;
+  const response = await request(url);
+  if (own === openings && address === location.href && !dialog.open) await show(response);
 }
 
+// Closes the dialog, unless it holds text that is shown only once.
+export function cancelDialog() {
+  if (dialog.querySelector("form")) dialog.close();
+}
+
+// The user may close the dialog, or open another, before the response arrives.
 export async function runAction(form) {
-  const response = await request(form.getAttribute("action"), form);
-  if (response.headers.get("Content-Type") !== "application/json") return show(response);
+  let response;
+  try {
+    response = await request(form.getAttribute("action"), form);
+  } catch (error) {
+    return showError(form, `${error.message} Before you try again, check whether the action took effect.`);
+  }
+  if (response.headers.get("Content-Type") !== "application/json") {
+    if (isShown(form) || response.headers.has("Loggos-Sign-In")) return show(response);
+    return showError(form, (await elementOf(response)).querySelector("[data-failure]").textContent);
+  }
   const done = await response.json();
+  const isAwaited = isShown(form);
   if (done.shown_once) showOnce(form, done);
-  else dialog.close();
-  await (done.link ? navigate(done.link) : load(true));
+  else if (isAwaited) dialog.close();
+  await (done.link && isAwaited ? navigate(done.link) : load(true));
   toast(done.message);
+}
+
+function isShown(form) {
+  return dialog.open && dialog.contains(form);
+}
+
+function showError(form, textContent) {
+  if (!isShown(form)) return toast(`${form.querySelector("h2").textContent}: ${textContent}`);
+  const notice = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert", textContent });
+  notice.dataset.failure = "unavailable";
+  form.querySelector("[data-failure]")?.remove();
+  form.querySelector(".buttons").before(notice);
 }
 
 async function show(response) {
@@ -48,6 +79,7 @@ function showOnce(form, done) {
   content.append(form.querySelector("h2"), create("p", done.message), text, create("button", "Close", "data-close"));
   dialog.replaceChildren(content);
   if (!dialog.open) dialog.showModal();
+  text.querySelector("button").focus();
 }
 
 dialog.addEventListener("input", async ({ target: { form } }) => {

@@ -3,15 +3,22 @@
 // An element with data-feed="URL" grows instead: the children of that URL's own data-feed element are appended to it, or put
 // first with data-newest-first, and that element names the next URL. A page with a feed is not refreshed as a whole.
 
-import { elementOf, localizeTimes, request } from "./server.js";
+import { attachmentName, elementOf, localizeTimes, request, save } from "./server.js";
 
 const FEED_INTERVAL_MS = 2000;
 const FEED_CHILDREN_MAX = 2000;
 const RETRY_MS = 5000;
+const AIM_MS = 1500; // from pointing at a button or a link to clicking it
+const CONTROLS = "[data-action], a[href]";
 const main = document.querySelector("main");
 const offline = document.querySelector("#offline");
 let generation = 0; // a response is dropped if another request has begun since
 let timer;
+let aimedAt = -Infinity;
+
+main.addEventListener("pointermove", ({ target }) => {
+  if (target.closest(CONTROLS)) aimedAt = performance.now();
+});
 
 export function start() {
   if (!main.firstElementChild) return load();
@@ -21,7 +28,7 @@ export function start() {
 
 export async function navigate(url) {
   const isSamePage = new URL(url, location).pathname === location.pathname;
-  history.pushState(null, "", url);
+  if (new URL(url, location).href !== location.href) history.pushState(null, "", url);
   await load(isSamePage);
   if (!isSamePage) main.focus({ preventScroll: true });
   const target = location.hash && document.getElementById(location.hash.slice(1));
@@ -35,12 +42,34 @@ export function load(isMerged = false) {
   return update(location.href, (page) => (isMerged ? merge(page, false) : main.replaceChildren(page)));
 }
 
+// Any address can be opened from a link, also that of a download or a dialog.
+async function pageOf(response) {
+  if (attachmentName(response)) {
+    await save(response);
+    return messagePage("Download", `${attachmentName(response)} is in your browser's downloads.`);
+  }
+  const page = await elementOf(response);
+  return page.matches(".page") ? page : messagePage("Not found", "The console has no page at this address.");
+}
+
+function messagePage(title, textContent) {
+  const page = Object.assign(document.createElement("div"), { className: "card empty", textContent });
+  page.dataset.title = title;
+  return page;
+}
+
+// A refresh can move rows, so it waits for a click that is about to happen.
+async function pointerAtRest() {
+  while (performance.now() - aimedAt < AIM_MS) await new Promise((resolve) => setTimeout(resolve, AIM_MS));
+}
+
 async function update(url, show) {
   const own = ++generation;
   clearTimeout(timer);
   try {
     const response = await request(url);
-    const page = await elementOf(response);
+    const page = await pageOf(response);
+    if (main.getAttribute("aria-busy") === "false") await pointerAtRest();
     if (own !== generation) return;
     if (response.headers.has("Loggos-Sign-In")) main.replaceChildren(page);
     else show(page);
@@ -48,7 +77,8 @@ async function update(url, show) {
     settle();
   } catch (error) {
     if (own !== generation) return;
-    offline.textContent = `This page is stale. ${error.message}`;
+    const notice = `This page is stale. ${error.message}`;
+    if (offline.textContent !== notice) offline.textContent = notice; // A screen reader announces every change.
     offline.hidden = false;
     main.setAttribute("aria-busy", "false");
     timer = setTimeout(update, RETRY_MS, url, show);
@@ -66,12 +96,23 @@ function settle() {
   if (feed && !feed.hasSettled) feed.scrollTop = feed.scrollHeight;
   if (feed) feed.hasSettled = true;
   if (feed) later(FEED_INTERVAL_MS, () => update(feed.dataset.feed, (page) => extend(feed, page)));
-  else if (Number(refresh)) later(refresh * 1000, () => update(location.href, (page) => merge(page, true)));
+  else if (Number(refresh)) later(refresh * 1000, () => update(location.href, refreshWith));
 }
 
 // A hidden tab does not poll, so it costs the cluster nothing.
 function later(delayMs, action) {
   timer = setTimeout(() => (document.hidden ? later(500, action) : action()), delayMs);
+}
+
+// Merging reuses elements by position, so the one that has the focus may afterwards belong to another row.
+function refreshWith(page) {
+  const purposeOf = (control) => control.dataset.action ?? control.getAttribute("href");
+  const focused = document.activeElement;
+  const purpose = main.contains(focused) && purposeOf(focused);
+  merge(page, true);
+  if (!purpose || purposeOf(document.activeElement) === purpose) return;
+  const same = [...main.querySelectorAll(CONTROLS)].find((control) => purposeOf(control) === purpose);
+  (same ?? main).focus({ preventScroll: true });
 }
 
 function merge(page, keepsInput) {

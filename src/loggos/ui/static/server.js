@@ -25,8 +25,17 @@ function showUser(name) {
   document.querySelector("#account b").textContent = name;
 }
 
-// Returns the element that a response holds, with its times in the browser's zone.
+export const attachmentName = (response) => decodeURIComponent(response.headers.get("Content-Disposition")?.split("''")[1] ?? "");
+
+export async function save(response) {
+  const href = URL.createObjectURL(await response.blob());
+  Object.assign(document.createElement("a"), { href, download: attachmentName(response) }).click();
+  URL.revokeObjectURL(href);
+}
+
+// Returns the element that a response holds, with its times in the browser's zone. Only the console's own HTML is parsed (S11).
 export async function elementOf(response) {
+  if (!response.headers.get("Content-Type")?.startsWith("text/html")) throw new Error("The response is not a page of the console.");
   const template = document.createElement("template");
   template.innerHTML = await response.text();
   localizeTimes(template.content);

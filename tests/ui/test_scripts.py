@@ -1,0 +1,150 @@
+"""The console's scripts, with pages that need no cluster. A test holds a response back to choose the order of events."""
+
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+from playwright.sync_api import expect
+from starlette.applications import Starlette
+from starlette.responses import HTMLResponse
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+
+from loggos.ui.actions import Action
+from loggos.ui.application import TOKEN_HEADER
+from loggos.ui.area import Download
+from loggos.ui.request import Request
+from loggos.ui.responses import frame, show_dialog, show_page
+from tests.ui.browser import Tab
+from tests.ui.consoles import serving
+
+FILE = b'<div class="page" id="injected">text</div>'
+
+
+class Delete(Action, frozen=True):
+    TITLE = "Delete {name}"
+    BUTTON = "Delete"
+    WARNING = "this cannot be undone"
+    name: str
+
+    def command(self):
+        return ["rm", self.name]
+
+
+def listing(title, names):
+    rows = "".join(f'<p><button data-action="/actions/delete?name={name}">{name}</button></p>' for name in names)
+    return f'<div class="page" data-title="{title}" data-refresh="5"><h1>{title}</h1>{rows}</div>'
+
+
+def respond(http):
+    request = Request(http.url.path, http.query_params, SimpleNamespace(command_prefix=""), None)
+    if TOKEN_HEADER not in http.headers:
+        return frame()
+    if request.path == "/download":
+        return show_page(lambda _: Download("a.html", iter([FILE])), request, False)
+    return show_dialog(Delete, request) if request.path == "/actions/delete" else HTMLResponse(listing(request.path, "ab"))
+
+
+@pytest.fixture(scope="module")
+def console():
+    routes = [Mount("/static", StaticFiles(packages=[("loggos.ui", "static")])), Route("/{path:path}", respond)]
+    with serving(SimpleNamespace(application=lambda: Starlette(routes=routes))) as url:
+        yield url
+
+
+@pytest.fixture
+def tab(browser, console):
+    with closing(Tab(browser, console)) as opened:
+        opened.page.clock.install(time=0)
+        opened.page.clock.pause_at(3_600)
+        opened.page.goto(f"{console}/topics")
+        expect(opened.main).to_have_attribute("aria-busy", "false")
+        yield opened
+
+
+def button(tab, name):
+    return tab.main.get_by_role("button", name=name)
+
+
+def held_action(tab):
+    """Submit the dialog of "a", and return its request, which has no response yet."""
+    held = []
+    button(tab, "a").click()
+    tab.dialog.wait_for()
+    tab.page.route("**/actions/delete?name=a", lambda route: held.append(route))
+    tab.dialog.locator("[type=submit]").click()
+    while not held:
+        tab.page.wait_for_timeout(10)
+    return held[0]
+
+
+def test_the_address_of_a_download_saves_the_file_and_never_shows_it(tab):
+    with tab.page.expect_download() as saved:
+        tab.page.goto(f"{tab.url}/download")
+        expect(tab.main).to_have_attribute("aria-busy", "false")
+        assert tab.page.locator("#injected").count() == 0
+    assert saved.value.path().read_bytes() == FILE
+
+
+def test_a_link_cannot_prepare_an_action(tab):
+    tab.page.goto(f"{tab.url}/actions/delete?name=a")
+    expect(tab.main).to_have_attribute("aria-busy", "false")
+    assert tab.main.locator("form").count() == 0
+
+
+def test_a_late_outcome_leaves_the_next_dialog_alone(tab):
+    action = held_action(tab)
+    tab.page.keyboard.press("Escape")
+    button(tab, "b").click()
+    expect(tab.dialog).to_contain_text("Delete b")
+    action.fulfill(json={"message": "Deleted a", "link": "/groups"})
+    expect(tab.page.locator("#toast")).to_have_text("Deleted a")
+    assert tab.dialog.count() == 1 and tab.page.url.endswith("/topics")
+
+
+def test_a_lost_response_is_reported_in_the_dialog(tab):
+    held_action(tab).abort()
+    expect(tab.dialog.locator("form")).not_to_have_attribute("aria-busy", "true")
+    assert "whether the action took effect" in tab.dialog.inner_text()
+    tab.complaints.clear()  # The browser logs the failed request.
+
+
+def test_control_enter_on_cancel_does_not_confirm(tab):
+    button(tab, "a").click()
+    expect(tab.dialog.get_by_text("Cancel")).to_be_focused()
+    tab.page.evaluate("addEventListener('submit', () => (window.wasSubmitted = true))")
+    tab.page.keyboard.press("Control+Enter")
+    assert not tab.page.evaluate("window.wasSubmitted")
+
+
+def test_back_closes_the_dialog_and_works_after_the_skip_link(tab):
+    tab.page.locator(".skip").press("Enter")
+    expect(tab.main).to_be_focused()
+    tab.page.click('#menu [href="/groups"]')
+    expect(tab.main).to_contain_text("/groups")
+    button(tab, "a").click()
+    tab.dialog.wait_for()
+    tab.page.go_back()
+    expect(tab.main).to_contain_text("/topics")
+    assert tab.dialog.count() == 0
+
+
+def test_a_refresh_keeps_the_focus_on_the_same_subject(tab):
+    button(tab, "b").focus()
+    tab.page.route("**/topics", lambda route: route.fulfill(body=listing("later", "cab"), content_type="text/html"))
+    tab.page.clock.run_for(5_000)
+    expect(tab.main).to_contain_text("later")
+    assert tab.page.evaluate("document.activeElement.textContent") == "b"
+
+
+def test_a_refresh_waits_while_the_pointer_aims_at_a_button(tab):
+    tab.page.route("**/topics", lambda route: route.fulfill(body=listing("later", "cab"), content_type="text/html"))
+    tab.page.clock.run_for(4_900)
+    button(tab, "b").hover()
+    with tab.page.expect_request_finished():
+        tab.page.clock.run_for(100)
+    tab.page.mouse.down()
+    tab.page.mouse.up()
+    assert "Delete b" in tab.dialog.inner_text()
+    tab.page.clock.resume()
+    expect(tab.main).to_contain_text("later")
