@@ -74,6 +74,10 @@ class SecondaryIndex(Generic[Group, Key]):
         """Return the number of rows whose indexed value is `group`."""
         return len(self._keys.get(group, ()))
 
+    def counts(self) -> dict[Group, int]:
+        """Return the number of rows for each indexed value. The order differs between nodes."""
+        return {group: len(keys) for group, keys in self._keys.items()}
+
     def row_changed(self, key: Key, old: Record | None, new: Record | None) -> None:
         """Update the index after the table has replaced `old` with `new`. None stands for no row."""
         if old is not None and new is not None and self.by(old) == self.by(new):

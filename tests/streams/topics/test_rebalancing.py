@@ -35,7 +35,7 @@ from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.changes import ElectUnclean, MovePartition, ReassignPartition
 from loggos.streams.topics.commands import DATA, ChangeIsr, ElectLeaders
 from loggos.streams.topics.creation import TopicSpec, plan_partitions, plan_topic, with_goal
-from loggos.streams.topics.placement import place_replicas
+from loggos.streams.topics.placement import count_replicas, place_replicas
 from loggos.streams.topics.rebalancing import MovePlan, Rebalancer
 
 CONFIG = NodeConfig(id=1, voters={"1": "n1:1"}, data="")
@@ -154,6 +154,15 @@ def test_nodes_that_join_add_the_missing_replicas_and_take_their_share():
     assert {len(cluster.row("single", number).replicas) for number in range(5)} == {1}
     assert cluster.load() == dict.fromkeys(range(1, 6), 7)
     assert all(2 <= cluster.topics.led_by.count(node) <= 4 for node in range(1, 6))
+
+
+def test_the_indexed_replica_counts_equal_a_recount_while_partitions_move():
+    cluster = Cluster("", "")
+    cluster.create("t", 10, factor=2)
+    for step in (cluster.join, cluster.plan, cluster.settle):
+        step()
+        recount = Counter(node for row in cluster.topics.partitions for node in row.replicas)
+        assert count_replicas(cluster.topics.placed_on.counts()) == recount
 
 
 def test_partitions_that_are_added_during_a_drain_avoid_the_node_and_keep_the_factor():

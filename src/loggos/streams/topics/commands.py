@@ -142,6 +142,8 @@ class Topics:
         self.fenced_brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)  # from feature level 5 on
         self._named = self.topics.group(lambda topic: topic.name)
         self.led_by = self.partitions.group(lambda partition: partition.leader)
+        self._led_in_epoch = self.partitions.group(lambda partition: (partition.leader, partition.leader_broker_epoch))
+        self.placed_on = self.partitions.group(lambda partition: partition.replicas)
         self.rules: Mapping[type[Command], CommandHandler] = {
             CreateTopic: self._create,
             CreateTopicWithGoal: self._create_with_goal,
@@ -163,6 +165,10 @@ class Topics:
         """Return whether the partition's leader is live, and has not restarted or registered again since its election."""
         broker = self.brokers.get(partition.leader)
         return broker is not None and broker.epoch == partition.leader_broker_epoch
+
+    def leads_all_its_partitions(self, broker: BrokerRow) -> bool:
+        """Return whether `has_leader` holds for all partitions that name a live broker as their leader, in constant time."""
+        return self._led_in_epoch.count((broker.node, broker.epoch)) == self.led_by.count(broker.node)
 
     def is_replica_live(self, replica: Replica) -> bool:
         """Return whether an ISR member's broker is live and still has the data that put it in the ISR."""

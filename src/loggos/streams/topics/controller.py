@@ -26,6 +26,8 @@ def elections(topics: Topics, changed: Sequence[Collection[Any]]) -> list[Comman
     keys: dict[PartitionKey, None] = dict.fromkeys(partitions)
     for node in range(NODE_ID_MAX + 1) if brokers or any(settings) else ():
         is_steady = node not in brokers and node in topics.brokers and not topics.brokers[node].is_draining
+        if is_steady and topics.leads_all_its_partitions(topics.brokers[node]):
+            continue  # otherwise each topic that is created would cost a pass over all partitions
         for key in topics.led_by.of(node):
             if not is_steady or not topics.has_leader(topics.partitions[key]):  # the last leader may be back without its records
                 keys[key] = None

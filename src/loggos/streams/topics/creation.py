@@ -113,9 +113,7 @@ def _place(topics: Topics, racks: Mapping[int, str], partitions: int, replicatio
     down = [node for node in racks if node not in topics.brokers or topics.brokers[node].is_draining]
     if len(down) == len(racks):
         raise KafkaError(Code.BROKER_NOT_AVAILABLE, "every broker is down or shutting down: try again when one has started")
-    return tuple(
-        place_replicas(partitions, replication_factor, racks, count_replicas([row.replicas for row in topics.partitions]), down)
-    )
+    return tuple(place_replicas(partitions, replication_factor, racks, count_replicas(topics.placed_on.counts()), down))
 
 
 def _check_count(partitions: int) -> None:

@@ -53,6 +53,10 @@ def crowding(racks: Sequence[str]) -> tuple[int, int]:
     return sum(map(zones.count, zones)), sum(map(racks.count, racks))
 
 
-def count_replicas(assignment: Sequence[tuple[int, ...]]) -> Counter[int]:
-    """Return the number of replicas on each node."""
-    return Counter(node for nodes in assignment for node in nodes)
+def count_replicas(partitions: Mapping[tuple[int, ...], int]) -> Counter[int]:
+    """Return the number of replicas on each node, given the number of partitions for each tuple of nodes."""
+    replicas: Counter[int] = Counter()
+    for nodes, count in partitions.items():
+        for node in nodes:
+            replicas[node] += count
+    return replicas
