@@ -60,3 +60,22 @@ def test_parquet_is_clipped_or_rejected():
     assert preview_parquet(file).rows == [["x" * 200 + "…", "[1]"]] * 50
     with pytest.raises(InputError, match="Parquet"):
         preview_parquet(io.BytesIO(file.getvalue()[:-3]))
+
+
+def test_parquet_rows_come_from_several_groups_and_columns_of_any_name():
+    table = pa.table([[1, 2], [3, 4], [5, 6]], names=["a", "a.b/c", "a"])
+    file = io.BytesIO()
+    with pq.ParquetWriter(file, table.schema) as writer:
+        writer.write_table(table[:0])
+        writer.write_table(table, row_group_size=1)
+    assert preview_parquet(file).rows == [["1", "3", "5"], ["2", "4", "6"]]
+
+
+@pytest.mark.full
+def test_a_small_parquet_file_that_decodes_to_gigabytes_is_rejected():
+    repeated = pa.DictionaryArray.from_arrays([0] * 1_500, ["x" * 1_000_000])
+    file = io.BytesIO()
+    pq.write_table(pa.table({"list": pa.ListArray.from_arrays([0, 1_500], repeated)}), file, store_schema=False)
+    assert file.tell() < 100_000
+    with pytest.raises(InputError, match="need more than 768 MiB"):
+        preview_parquet(file)

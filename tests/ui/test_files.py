@@ -157,3 +157,22 @@ def test_a_folder_of_100_000_files_is_read_one_page_at_a_time(browser):
             print(f"{parameters}: {time.monotonic() - began_s:.3f} s")
             tab.visit("/files", path="/huge", **parameters)
             expect(names(tab)).to_have_text([f"{n:06}" for n in range(first, first + 50)])
+
+
+@pytest.mark.full
+def test_the_command_for_a_name_with_wildcards_spares_its_neighbours_when_it_is_repeated(live, fs):
+    for name in ("[k]*", "keep"):
+        fs.makedirs(f"/wild/{name}")
+    for _ in range(2):
+        live.cli(*DeletePath("/wild/[k]*", skip_trash=True).command(), check=False)
+        assert fs.ls("/wild", detail=False) == ["/wild/keep"]
+
+
+def test_odd_names_and_paths_that_are_missing(tab, fs):
+    path = "/odd/a%3Ab #&+'c"
+    fs.pipe_file(path, b"content")
+    tab.visit("/files", path="/odd").locator("tbody a").click()
+    expect(tab.main.locator("pre")).to_have_text("content")
+    assert tab.act("rename-path", target="archive/").startswith("not_found")
+    fs.rm_file(path)
+    assert tab.act("delete-path", skip_trash=True).startswith("not_found")

@@ -30,6 +30,11 @@ def test_problems_of_the_whole_cluster_come_first():
     ]
 
 
+def test_followers_that_reach_only_the_leader_are_a_problem():
+    nodes = [Node(n, "", has_leader=True, status={"away": away}) for n, away in ((1, []), (2, [3]), (3, [2]))]
+    assert [each.cause for each in node_problems(nodes)] == ["There is no connection between nodes 2 and 3"]
+
+
 def split(data, remaining=0):
     found = Logs((Output(7, 0, "stderr", data, 0, remaining),), LogCursor({7: (0, len(data))}), False, False, True)
     lines, cursor = split_lines(found, None)
@@ -64,3 +69,7 @@ def test_a_denied_check_is_not_repeated_until_the_grants_change():
                 cache.read("status", load, 0, 60)
         cache.clear()
         assert cache.read("status", lambda: "granted", 0, 60).value == "granted"
+
+
+def test_a_terminal_s_codes_are_left_out():
+    assert split(b"\x1b[?25l\x1b[01;31m\x1b[Kred\x1b[38:5:2m\n")[0] == ["red"]

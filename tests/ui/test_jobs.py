@@ -154,3 +154,19 @@ def test_thousands_of_tasks_make_a_small_page(tab, live):
     with coordinating(live, "large", maps=2_000):
         expect(tab.visit("/jobs/show", id="large")).to_contain_text("1,996 of 2,000")
     assert len(tab.main.inner_html()) < 100_000
+
+
+def test_a_ledger_that_lacks_an_entry_is_listed_as_unreadable(tab, client):
+    client.kazoo.create(f"{ROOT}/holed/5", b"", makepath=True)
+    expect(tab.visit("/jobs", search="holed").locator("td .badge")).to_have_text("unreadable")
+
+
+@pytest.mark.full
+def test_a_failure_on_dask_is_drawn_and_counted(tab, live, client, tmp_path):
+    (tmp_path / "total.py").write_text(CODE)
+    client.fs.pipe_file("/dask/a.txt", b"1\nx\n")
+    options = ["--id=graph", "--input=loggos:///dask", "--output=loggos:///out/graph", "--engine=dask", "--workers=1"]
+    assert "has failed" in live.cli("job", "run", f"{tmp_path}/total.py:total", *options, "--attempts=1", check=False).stderr
+    main = tab.visit("/jobs/show", id="graph")
+    expect(main.locator(".job-failure").first).to_contain_text("Record 2")
+    expect(main.locator("rect[data-kind=failed]")).to_have_count(1)

@@ -10,7 +10,7 @@ from msgspec import Meta
 from loggos.client.files.trash import discard, trash_root
 from loggos.files.limits import REPLICATION_MAX
 from loggos.ui.actions import Action, Done, Input
-from loggos.ui.files.paths import absolute
+from loggos.ui.files.paths import absolute, exact_pattern
 from loggos.ui.request import Request, link
 
 
@@ -40,16 +40,17 @@ class RenamePath(Action, frozen=True):
     target: Annotated[str, Input("To", "a name, a path, or an existing folder to move it into. Nothing is overwritten")]
 
     def _target(self) -> str:
-        return absolute(self.target, posixpath.dirname(absolute(self.path)))
+        target = absolute(self.target, posixpath.dirname(absolute(self.path)))
+        return posixpath.join(target, "") if self.target.endswith("/") else target
 
     def command(self) -> list[str]:
-        return ["fs", "mv", absolute(self.path), self._target()]
+        return ["fs", "mv", exact_pattern(self.path), self._target()]
 
     def run(self, request: Request) -> Done:
         files = request.clients.files
         path = absolute(self.path)
         target = self._target()
-        if target != path and files.isdir(target):
+        if target.endswith("/") or (target != path and files.isdir(target)):
             target = posixpath.join(target, posixpath.basename(path))
         files.rename_atomically(path, target)
         return Done(f"Moved {path} to {target}.", link("/files", path=target))
@@ -65,7 +66,7 @@ class DeletePath(Action, frozen=True):
     skip_trash: Annotated[bool, Input("Skip the trash")] = False
 
     def command(self) -> list[str]:
-        return ["fs", "rm", "-r", *(["-skipTrash"] if self.skip_trash else []), absolute(self.path)]
+        return ["fs", "rm", "-r", *(["-skipTrash"] if self.skip_trash else []), exact_pattern(self.path)]
 
     def run(self, request: Request) -> Done:
         files = request.clients.files
@@ -86,7 +87,7 @@ class SetReplication(Action, frozen=True):
     ]
 
     def command(self) -> list[str]:
-        return ["fs", "setrep", str(self.replication), absolute(self.path)]
+        return ["fs", "setrep", str(self.replication), exact_pattern(self.path)]
 
     def run(self, request: Request) -> Done:
         request.clients.files.set_replication(absolute(self.path), self.replication)

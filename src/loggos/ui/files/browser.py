@@ -14,14 +14,16 @@ from loggos.client.files.webhdfs import FileStatus
 from loggos.files.limits import BLOCKS_LISTED_MAX
 from loggos.ui.area import Download, View
 from loggos.ui.clients import Clients
-from loggos.ui.failures import NotFoundError
+from loggos.ui.failures import Failure, NotFoundError
 from loggos.ui.files.paths import absolute, sql_link, trail_of
+from loggos.ui.files.preview_content import Preview
 from loggos.ui.files.previews import read_preview
 from loggos.ui.formatting import size
 from loggos.ui.request import PAGE_ROWS, Paged, Request, link
 
 DOWNLOAD_BYTES_MAX: Final = 256 << 20  # the browser holds a download in memory before it saves it
 REFRESH_S: Final = 15  # each refresh makes two reads, which a quorum confirms
+PREVIEW_AGE_S: Final = 4 * REFRESH_S  # a preview that was too slow for its page is shown by a later refresh
 _FOLDER_VIEWS: Final = ("Entries", "Details")
 _FILE_VIEWS: Final = ("Preview", "Head", "Tail", "Hex", "Details")
 
@@ -83,7 +85,8 @@ def show_path(request: Request) -> View:
     }
     if not is_folder:
         variables |= _file_variables(request, path, status, view)
-        return View("files/file.html", title, variables, REFRESH_S if view == "Details" else 0)
+        is_awaited = any(gap.failure is Failure.UNAVAILABLE for gap in request.gaps.values())
+        return View("files/file.html", title, variables, REFRESH_S if view == "Details" or is_awaited else 0)
     if view == "Details":
         variables |= {"usage": request.read_optional("Usage", read_usage, path), "sql": ""}
         return View("files/folder.html", title, variables, 0)
@@ -109,12 +112,19 @@ def _listing_variables(request: Request, folder: str, prefix: str) -> dict[str, 
 def _file_variables(request: Request, path: str, status: FileStatus, view: str) -> dict[str, object]:
     variables = {"sql": sql_link(path), "download_bytes_max": DOWNLOAD_BYTES_MAX, "get_command": _get_command(path)}
     if view != "Details":
-        return {**variables, "preview": request.read_optional("Preview", read_preview, path, status["length"], view)}
+        version = (status["fileId"], status["modificationTime"], status["permission"])
+        preview = request.read_optional("Preview", _read_version, path, status["length"], view, version, age_s=PREVIEW_AGE_S)
+        return {**variables, "preview": preview}
     first = request.number("first", 0)
     found = request.read("Blocks", read_replicas, path, first)
     previous = request.link(first=max(first - BLOCKS_LISTED_MAX, 0)) if first else ""
     following = request.link(first=first + BLOCKS_LISTED_MAX) if first + BLOCKS_LISTED_MAX < found["total"] else ""
     return {**variables, "blocks": Paged(found["blocks"], previous, following, first, found["total"])}
+
+
+def _read_version(clients: Clients, path: str, length: int, view: str, version: tuple[int, int, str]) -> Preview:
+    """Return a preview. `version` only identifies the read, so that a file that has changed is read again."""
+    return read_preview(clients, path, length, view)
 
 
 def _get_command(path: str) -> str:

@@ -1,63 +1,74 @@
-"""The preview of a Parquet file: its columns and first rows. It needs pyarrow, which the plain install lacks."""
+"""The preview of a Parquet file: its columns and first rows. It needs pyarrow, which the plain install lacks.
+
+A few kilobytes of Parquet can decode to gigabytes, so parquet_decoder.py runs as a process with limits of its own.
+"""
 
 from __future__ import annotations
 
 import os
-from itertools import islice
-from typing import IO, Any, Final
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from importlib.util import find_spec
+from typing import IO, Final
+
+import msgspec
 
 from loggos.base.errors import InputError
 from loggos.ui.failures import NotServedError
-from loggos.ui.files.preview_content import COLUMNS_MAX, ROWS_MAX, Preview, clipped
-from loggos.ui.formatting import counted, size
+from loggos.ui.files import parquet_decoder
+from loggos.ui.files.parquet_decoder import TIME_S_MAX, Decoded, Message, Read, Rejected
+from loggos.ui.files.preview_content import Preview
+from loggos.ui.formatting import size
 
-FOOTER_BYTES_MAX: Final = 8 << 20  # the footer is parsed as a whole
-GROUP_BYTES_MAX: Final = 256 << 20  # of the first row group when decoded: twice the usual size. Only its first pages are read
-_VALUE_BYTES: Final = 8  # a decoded value takes about this much, however well it was encoded
-_BUFFER_BYTES: Final = 256 << 10  # without a buffer, pyarrow reads whole column chunks
+READ_BYTES_MAX: Final = 128 << 20  # a dictionary page and a data page of the usual 1 MiB for each column that is shown
+DECODERS_MAX: Final = 2  # at once, since each may use all the memory that it is allowed
+# Reserved arenas and the stacks of idle threads would count against the limit of memory.
+_ENVIRONMENT: Final = {"ARROW_DEFAULT_MEMORY_POOL": "system", "OPENBLAS_NUM_THREADS": "1"}
+_DECODERS: Final = threading.BoundedSemaphore(DECODERS_MAX)
 
 
 def preview_parquet(file: IO[bytes]) -> Preview:
-    """Return the first rows of a file. Raises NotServedError without pyarrow, and InputError if the file is malformed."""
-    try:
-        import pyarrow as pa
-        import pyarrow.parquet as pq
-    except ImportError:
-        raise NotServedError("the console needs pyarrow for Parquet files: run `pip install 'loggos[sql]'`") from None
-    try:
-        file.seek(-8, os.SEEK_END)
-        if int.from_bytes(file.read(4), "little") > FOOTER_BYTES_MAX:
-            raise InputError(f"this Parquet file's footer is missing or exceeds {size(FOOTER_BYTES_MAX)}: try `loggos sql`")
-        return _first_rows(pq.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False))
-    except (pa.ArrowException, ValueError, OverflowError) as error:
-        raise InputError(f"this Parquet file cannot be read ({clipped(str(error))}): the tab Hex shows its bytes") from None
+    """Return the first rows of a file. Raises NotServedError without pyarrow, and InputError if it cannot be decoded."""
+    if find_spec("pyarrow") is None:
+        raise NotServedError("the console needs pyarrow for Parquet files: run `pip install 'loggos[sql]'`")
+    command = [sys.executable, "-P", "-m", parquet_decoder.__name__, str(file.seek(0, os.SEEK_END))]
+    with (
+        _DECODERS,
+        suppress(BrokenPipeError),
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | _ENVIRONMENT) as decoder,
+    ):
+        try:
+            if preview := _serve(decoder, file):
+                return preview
+        finally:
+            decoder.kill()
+    is_late = decoder.wait() == -signal.SIGALRM
+    raise _failure(f"it takes more than {TIME_S_MAX} s" if is_late else "its decoder has crashed, or has run out of memory")
 
 
-def _first_rows(parquet: Any) -> Preview:
-    metadata = parquet.metadata
-    schema = parquet.schema_arrow
-    fields = list(islice(schema, COLUMNS_MAX))
-    columns = [(clipped(each.name), clipped(str(each.type))) for each in fields]
-    notes = ["Parquet", f"{counted(metadata.num_rows, 'row')} in {counted(metadata.num_row_groups, 'row group')}"]
-    if len(schema) > COLUMNS_MAX:
-        notes.append(f"the first {COLUMNS_MAX} of {len(schema):,} columns")
-    if not metadata.num_row_groups:
-        return Preview(notes, columns=columns)
-    chunks = map(metadata.row_group(0).column, range(metadata.num_columns))
-    if sum(max(each.total_uncompressed_size, each.num_values * _VALUE_BYTES) for each in chunks) > GROUP_BYTES_MAX:
-        return Preview([*notes, f"the first row group exceeds {size(GROUP_BYTES_MAX)}: query it with SQL"], columns=columns)
-    # One row at a time, so that large values are clipped before the next ones are decoded.
-    batches = parquet.iter_batches(1, [0], [each.name for each in fields], use_threads=False)
-    rows = [[_cell(column[0]) for column in batch.columns] for batch in islice(batches, ROWS_MAX)]
-    if len(rows) < metadata.num_rows:
-        notes.append(f"the first {counted(len(rows), 'row')}")
-    return Preview(notes, columns=columns, rows=rows)
+def _serve(decoder: subprocess.Popen[bytes], file: IO[bytes]) -> Preview | None:
+    """Send the decoder the bytes that it asks for. Return its result, or None if it has exited without one."""
+    assert decoder.stdin is not None and decoder.stdout is not None
+    read_bytes = 0
+    while (line := decoder.stdout.readline()).endswith(b"\n"):
+        match msgspec.json.decode(line, type=Message):
+            case Read(offset, length):
+                read_bytes += length
+                if read_bytes > READ_BYTES_MAX:
+                    raise _failure(f"its footer and first pages exceed {size(READ_BYTES_MAX)}")
+                file.seek(offset)
+                if decoder.stdin.write(file.read(length)) != length:
+                    raise _failure("it has changed meanwhile")
+                decoder.stdin.flush()
+            case Rejected(reason):
+                raise _failure(reason)
+            case Decoded(preview):
+                return preview
+    return None
 
 
-def _cell(value: Any) -> str:
-    if not value.is_valid:
-        return "NULL"
-    try:
-        return clipped(str(value.as_py()))
-    except (ValueError, OverflowError):  # Python's times have neither nanoseconds nor years after 9999
-        return clipped(str(value.cast("string")))
+def _failure(reason: str) -> InputError:
+    return InputError(f"this Parquet file cannot be previewed ({reason}): try `loggos sql`, or the tab Hex")

@@ -17,6 +17,15 @@ def absolute(text: str, folder: str = "/") -> str:
     return "/" + posixpath.normpath(posixpath.join("/", folder, text)).lstrip("/")
 
 
+def exact_pattern(text: str) -> str:
+    """Return a path for a command that takes patterns. Unescaped, the name `*` would match all others once it is gone.
+
+    Braces cannot be escaped, so a path with them is left as it is. It matches only itself for as long as it exists.
+    """
+    path = absolute(text)
+    return path if "{" in path else glob.escape(path)
+
+
 def trail_of(path: str) -> list[tuple[str, str]]:
     """Return the label and the URL of each folder above a path."""
     names = path.rstrip("/").split("/")[:-1]

@@ -133,6 +133,14 @@ def problems_of(storage: Storage) -> list[Problem]:
         remedy = "delete files, empty the trash with `loggos fs expunge -immediate`, or add a node"
         cause = "the disk is full, or writing to it has failed"
         found.append(Problem(f"No blocks can be written on {full}", cause, remedy, "/storage", is_critical=not accepting))
+    elif not accepting:
+        cause = "every store is down, draining or in maintenance"
+        remedy = "start a node, or return a store to service. `loggos fs nodes` lists them"
+        found.append(Problem("No store accepts blocks", cause, remedy, "/storage", is_critical=True))
+    if silent := _named([store for store in storage.nodes if store.live and store.status is None]):
+        cause = "it counts as live, but has not answered a request for its status"
+        remedy = "if this lasts, check the node's disk, and the network between the nodes"
+        found.append(Problem(f"The block store does not respond on {silent}", cause, remedy, "/storage"))
     return found
 
 

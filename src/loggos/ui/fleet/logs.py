@@ -20,7 +20,7 @@ from loggos.ui.request import DEADLINE_S, Request
 TAIL_BYTES: Final = 16 << 10  # of each stream when the page is opened: a few screens
 BEHIND_BYTES_MAX: Final = 512 << 10  # several polls; beyond this the page skips ahead, so that it shows the present
 LINES_MAX: Final = 1_500  # of one response; the browser keeps only a few more
-_COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
+_CONTROL_SEQUENCE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")  # ECMA-48, 5.4: colours, erasures and moves of the cursor
 
 
 class Line(NamedTuple):
@@ -77,7 +77,7 @@ def split_lines(found: Logs, before: LogCursor | None) -> tuple[list[Line], LogC
 
 
 def _text(line: bytes) -> str:
-    return _COLOUR_CODE.sub("", line.decode(errors="backslashreplace").removesuffix("\r"))
+    return _CONTROL_SEQUENCE.sub("", line.decode(errors="backslashreplace").removesuffix("\r"))
 
 
 def _filtered(request: Request, lines: list[Line]) -> list[Line]:
@@ -85,5 +85,6 @@ def _filtered(request: Request, lines: list[Line]) -> list[Line]:
     stream = request.text("stream", "both")
     kept = [each for each in lines if each.stream == "note" or (stream in ("both", each.stream) and search in each.text.lower())]
     if len(kept) > LINES_MAX:
-        return [Line(0, "note", f"{len(kept) - LINES_MAX:,} lines are not shown"), *kept[-LINES_MAX:]]
+        notes = [each for each in kept[:-LINES_MAX] if not each.task]  # such as that a node does not respond
+        return [*notes, Line(0, "note", f"{len(kept) - len(notes) - LINES_MAX:,} lines are not shown"), *kept[-LINES_MAX:]]
     return kept

@@ -23,9 +23,9 @@ def node_problems(nodes: Sequence[Node]) -> list[Problem]:
     found = [] if has_quorum else [_no_quorum(nodes)]
     if refusing := next((node for node in nodes if node.status.get("writes_refused")), None):
         cause, _, remedy = refusing.status["writes_refused"].rpartition(": ")
-        found.append(Problem("The cluster refuses writes", cause, remedy, refusing.url, True))
+        found.append(Problem("The cluster refuses writes", cause, remedy, "/nodes", True))
     own = [problem for node in nodes for problem in _of_node(node, has_quorum)]
-    return found + sorted([*own, *_full_disks(nodes)], key=lambda problem: not problem.is_critical)
+    return found + sorted([*own, *_broken_links(nodes), *_full_disks(nodes)], key=lambda problem: not problem.is_critical)
 
 
 def _no_quorum(nodes: Sequence[Node]) -> Problem:
@@ -53,6 +53,16 @@ def _of_node(node: Node, has_quorum: bool) -> Iterator[Problem]:
         elif kind in node.idle_processes and node.has_leader and not node.is_draining:
             cause = f"Its {kind} process is starting, or does not respond{process['why'] and ': '}{process['why']}"
             yield Problem(what, cause, "If this lasts, read its `node.log`", node.url)
+
+
+def _broken_links(nodes: Sequence[Node]) -> Iterator[Problem]:
+    """Yield one problem if nodes that serve cannot reach each other."""
+    serving = {node.id: node.status.get("away", ()) for node in nodes if node.has_leader}
+    pairs = [(one, other) for one, away in serving.items() for other in away if one < other and one in serving.get(other, ())]
+    if pairs:
+        cause = "There is no connection between " + ", or ".join(f"nodes {one} and {other}" for one, other in pairs)
+        remedy = "Check the network between their peer addresses: the loss of another node may cost the quorum"
+        yield Problem("Some nodes cannot reach each other", cause, remedy, "/nodes")
 
 
 def _full_disks(nodes: Sequence[Node]) -> Iterator[Problem]:

@@ -17,8 +17,8 @@ def problems(request: Request) -> list[Problem]:
     """Return a problem for each cause, worst first. A task that was submitted once reports its failure to its submitter."""
     by_cause: dict[str, list[tuple[Status, Finding]]] = {}
     for status in sorted(workloads_of(request), key=lambda each: not _is_down(each)):
-        if status.cause and status.state != "stopped" and not (status.is_temporary and status.state == "failed"):
-            by_cause.setdefault(status.cause.what, []).append((status, status.cause))
+        if cause := _cause_of(status):
+            by_cause.setdefault(cause.what, []).append((status, cause))
     groups = list(by_cause.values())
     found = [_problem(*first, [status for status, _ in others]) for first, *others in groups[:NAMED_MAX]]
     if rest := [status for group in groups[NAMED_MAX:] for status, _ in group]:
@@ -26,6 +26,17 @@ def problems(request: Request) -> list[Problem]:
         remedy = "`loggos fleet why` explains all of them"
         found.append(Problem(what, f"They affect {_names(rest)}", remedy, page_of(rest[0]), _is_down(rest[0])))
     return found
+
+
+def _cause_of(status: Status) -> Finding | None:
+    """Return why a workload needs attention. A service that lacks replicas does, even if none of them has failed."""
+    has_failed = status.state == "failed"  # a task keeps this state when it is stopped
+    is_stopped = any(each.kind == "stopped" for each in status.findings)
+    if status.state == "stopped" or (has_failed and (is_stopped or status.is_temporary)):
+        return None
+    if status.cause is None and status.state == "degraded":
+        return status.findings[0] if status.findings else Finding("starting", "Its replicas are not ready yet.")
+    return status.cause
 
 
 def _is_down(status: Status) -> bool:

@@ -176,7 +176,10 @@ def read_ledger(clients: Clients, job: str) -> tuple[Summary, list[Event]]:
 def _read_events(kazoo: KazooClient, job: str, *positions: int) -> list[Event]:
     events = []
     for pending in [kazoo.get_async(f"{ROOT}/{job}/{position}") for position in positions]:
-        data, stat = pending.get(timeout=CALL_TIMEOUT_S)
+        try:
+            data, stat = pending.get(timeout=CALL_TIMEOUT_S)
+        except NoNodeError:
+            raise JobError(f"an entry under {ROOT}/{job} is missing: unless the job is being removed, delete the rest") from None
         entry = decode_entry(job, data or b"")
         if isinstance(entry, TaskCommitted):  # these grow with the number of reducers, and no page shows them
             entry = replace(entry, done=replace(entry.done, runs=(), carried=()))

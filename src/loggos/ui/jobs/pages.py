@@ -14,6 +14,7 @@ from loggos.jobs.runner import check_id
 from loggos.ui.area import REFRESH_S, Problem, View
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, classify, describe
 from loggos.ui.fleet.reads import read_listing
+from loggos.ui.formatting import counted
 from loggos.ui.jobs.ledgers import LEDGERS_KEPT, Summary, read_jobs, read_ledger
 from loggos.ui.jobs.locations import own_path, page_of
 from loggos.ui.jobs.progress import Phase, attempts_of, phases_of, state_of
@@ -49,7 +50,7 @@ def _current_phase(request: Request, job: Summary) -> Phase | None:
 
 
 def _waiting(request: Request, ids: list[str]) -> list[Status]:
-    """Return the workloads of the submitted jobs that have no ledger yet."""
+    """Return the workloads of the submitted jobs that have no ledger. One that cannot load its code never gets one."""
     try:
         workloads = request.read("Submitted jobs", read_listing, age_s=FLEET_AGE_S).workloads
     except EXPECTED_ERRORS as error:
@@ -57,8 +58,8 @@ def _waiting(request: Request, ids: list[str]) -> list[Status]:
             request.mark_stale("Submitted jobs", describe(error))
         return []
     started = set(map(workload_name, ids))
-    active = [each for each in workloads if each.is_temporary and each.state in ("pending", "running")]
-    jobs = [each for each in active if each.name.startswith(("job-", "job_")) and not each.name.endswith(WORKERS_SUFFIX)]
+    submitted = [each for each in workloads if each.is_temporary and each.state in ("pending", "running", "failed")]
+    jobs = [each for each in submitted if each.name.startswith(("job-", "job_")) and not each.name.endswith(WORKERS_SUFFIX)]
     return [each for each in jobs if each.name not in started]
 
 
@@ -71,12 +72,13 @@ def show_job(request: Request) -> View:
     attempts = attempts_of(events, end_ms, is_active=job.is_active)
     search = request.text("search", "").strip().casefold()
     selected = [each for each in attempts if search in f"{each.task} {each.worker} {each.state} {each.kind}".casefold()]
+    longest_first = sorted(selected, key=lambda each: each.start_ms - each.end_ms)
     phases = phases_of(state, attempts)
     commits = state.all_commits()
     hosts = request.clients.hosts
     tables: dict[str, Sequence[object]] = {
         "phases": phases,
-        "attempts": sorted(selected, key=lambda each: each.start_ms - each.end_ms),
+        "attempts": longest_first,
         "counters": list(state.counters().items()),
         "logs": [log for done in commits for log in done.logs],
         "inputs": [(url, page_of(url, hosts)) for url in state.spec.inputs],
@@ -104,7 +106,10 @@ def show_job(request: Request) -> View:
 def problems(request: Request) -> list[Problem]:
     """Return one problem for the jobs that have failed within a day, and one for those that were interrupted."""
     since_ms = time.time() * 1000 - PROBLEM_MS
-    recent = [job for job in request.read("Jobs", read_jobs).jobs if job.changed_ms > since_ms]
+    listing = request.read("Jobs", read_jobs)
+    if listing.unread:
+        request.mark_stale("Jobs", f"the console is still reading {counted(listing.unread, 'job')}")
+    recent = sorted((job for job in listing.jobs if job.changed_ms > since_ms), key=lambda job: -job.changed_ms)
     found = []
     for status in ("failed", "interrupted"):
         match [job for job in recent if job.status == status]:

@@ -16,7 +16,7 @@ from loggos.jobs.ledger.entries import (
     StatusChanged,
     TaskCommitted,
 )
-from loggos.jobs.records import MAP, REDUCE, WHOLE
+from loggos.jobs.records import MAP, REDUCE, WHOLE, task_name
 from loggos.ui.jobs.ledgers import Event
 
 _KINDS: Final = {MAP: "map", REDUCE: "reduce"}
@@ -56,32 +56,43 @@ def attempts_of(events: Sequence[Event], end_ms: int, *, is_active: bool) -> lis
     The ledger does not record which of a task's concurrent attempts has ended. So a commit ends all, and a failure the oldest.
     """
     attempts: list[Attempt] = []
-    running: list[Attempt] = []
+    running: dict[str, list[Attempt]] = {}  # by task
 
     def end(ended: list[Attempt], state: str, at_ms: int) -> None:
         for attempt in ended:
             attempt.state = state
             attempt.end_ms = max(at_ms, attempt.start_ms)  # another leader may have another clock
-        running[:] = [each for each in running if each.state == "running"]
+
+    def stop_all(at_ms: int) -> None:
+        while running:
+            end(running.popitem()[1], "stopped", at_ms)
 
     previous_ms = 0
     for entry, at_ms in events:
         match entry:
             case AttemptStarted():
                 attempts.append(Attempt(entry.task, entry.worker, at_ms, max(end_ms, at_ms)))
-                running.append(attempts[-1])
+                running.setdefault(entry.task, []).append(attempts[-1])
             case TaskCommitted():
-                end([each for each in running if each.task == entry.task], "done", at_ms)
+                end(running.pop(entry.task, []), "done", at_ms)
             case AttemptFailed():
-                end([each for each in running if each.task == entry.failure.task][:1], "failed", at_ms)
+                task = entry.failure.task
+                if concurrent := running.get(task) or running.get(_graph_of(task)):
+                    end([concurrent.pop(0)], "failed", at_ms)
             case JobClaimed():  # the earlier coordinator was last known to run at its last entry
-                end(running, "stopped", previous_ms)
+                stop_all(previous_ms)
             case StatusChanged() | MapOutputLost():
-                end(running, "stopped", at_ms)
+                stop_all(at_ms)
         previous_ms = at_ms
     if not is_active:
-        end(running, "stopped", end_ms)
+        stop_all(end_ms)
     return attempts
+
+
+def _graph_of(task: str) -> str:
+    """Return the name under which Dask runs a task's whole step. The failure of such an attempt names the task inside it."""
+    step = task.partition("-")[0]
+    return task_name(0, WHOLE, 0).replace("1", step, 1)
 
 
 def state_of(events: Sequence[Event]) -> JobState:

@@ -47,11 +47,11 @@ def overview(request: Request) -> View:
     nodes = health.value or []
     workloads = run_check(request, "Fleet", workloads_of).value  # the fleet's check has its gaps
     services = [each for each in workloads or () if each.kind == "service"]
-    effects = sorted((problem for check in checks for problem in check.value or ()), key=lambda each: not each.is_critical)
+    effects = [problem for check in checks for problem in check.value or ()]
     causes = node_problems(nodes) if nodes else []
     variables = {
         "lead": next((f"Cluster {node.status['cell']}" for node in nodes if node.status), ""),
-        "problems": [*causes, *effects],
+        "problems": sorted([*causes, *effects], key=lambda each: not each.is_critical),
         "shown_max": PROBLEMS_SHOWN,
         "unchecked": health.gaps | {subject: gap for check in checks for subject, gap in check.gaps.items()},
         "has_all_disks": all("disk" in node.use for node in nodes),
