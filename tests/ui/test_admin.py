@@ -163,7 +163,8 @@ def test_a_member_is_drained_and_removed_and_then_the_quorum_is_lost(browser):
                 assert tab.act(action).startswith("denied")
         assert draining() == [2]
         with signed_in(browser, url, api.profile) as tab:
-            expect(tab.visit("/members", search="node")).to_contain_text("3 of 3")
+            expect(tab.visit("/members", search="Node 2").locator("tbody tr")).to_have_count(1)
+            expect(tab.main).to_contain_text("3 of 3")
             tab.visit("/members/show", id=2)
             assert (tab.act("cancel-drain"), draining()) == ("done", [])
             tab.visit("/members/show", id=3)
@@ -184,5 +185,5 @@ def test_a_cluster_without_users(browser):
     with start_cluster() as cluster, running_console(cluster) as url, closing(Tab(browser, url)) as tab:
         expect(tab.visit("/users/roles", page=1)).to_contain_text("loggos up --secure")
         expect(tab.visit("/znodes")).to_contain_text("zookeeper")
-        for page in ("/members", "/backups", "/locks", "/sessions"):
-            expect(tab.visit(page, page=2)).to_contain_text("security.anonymous_admin")
+        for title in ("Members", "Backups", "Locks", "Sessions"):  # a local cluster has `security.anonymous_admin`
+            expect(tab.visit(f"/{title.lower()}", page=2).locator("h1")).to_have_text(title)

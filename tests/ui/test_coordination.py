@@ -4,7 +4,7 @@ import shlex
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from kazoo.security import make_digest_acl
+from kazoo.security import READ_ACL_UNSAFE, make_digest_acl
 from msgspec.structs import replace
 from playwright.sync_api import expect
 
@@ -13,6 +13,7 @@ from loggos.client.grants import make_grants
 from loggos.client.lock_inspection import describe_locks, find_locks
 from loggos.security.profile import load_profile
 from loggos.ui.coordination.actions import CreateZnode, DeleteZnode, SetZnode
+from loggos.ui.coordination.values import show_value
 from tests.fleet.running import wait_for
 from tests.ui.browser import MARKUP
 
@@ -70,6 +71,25 @@ def test_a_znode_is_created_edited_and_deleted(tab, client):
     assert "has children" in tab.act("delete-znode")
     assert tab.act("delete-znode", recursive=True) == "done"
     assert client.kazoo.exists("/edit") is None
+
+
+def test_a_recursive_delete_that_stops_says_what_is_gone(tab_of, api, client, tmp_path):
+    replace(api.profile, user="writer", secret=api.call("users/add", name="writer")["secret"]).save(tmp_path / "profile")
+    api.call("grants/change", add=make_grants("writer", "coordination", "/partly", [], is_exact=False, is_deny=False))
+    path = "/partly/dubbo%3A%2F%2Fa?b=c&d+e#f"
+    for child in ("a/kept", "b"):
+        client.kazoo.create(f"{path}/{child}", makepath=True)
+    client.kazoo.set_acls(f"{path}/a", READ_ACL_UNSAFE)
+    tab = tab_of(tmp_path / "profile")
+    tab.visit("/znodes", path="/partly").get_by_role("link", name="dubbo").click()
+    expect(tab.main.locator("h1")).to_contain_text("dubbo%3A")
+    assert "after deleting 1 znode" in tab.act("delete-znode", recursive=True).lower()
+    assert client.kazoo.get_children(path) == ["a"]
+
+
+def test_text_with_windows_line_ends_is_shown_but_not_rewritten():
+    shown = show_value(b"a=1\r\nb=2\r\n", "")
+    assert (shown.format, shown.editable) == ("Text", None)
 
 
 def test_the_commands_do_the_same(live, client):

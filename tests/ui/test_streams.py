@@ -87,6 +87,23 @@ def test_records_are_paged_sought_and_filtered(tab):
         expect(tab.visit("/topics/records", name="orders", **{parameter: MARKUP})).to_contain_text(message)
 
 
+def test_a_cursor_outlasts_partitions_that_come_and_go(tab):
+    tab.visit("/topics/records", name="orders", after="0.40-1.40", order="oldest")
+    expect_keys(tab, range(2, 120, 3))
+    tab.visit("/topics/records", name="orders", after="0.0-1.0-2.0-3.77", order="oldest")
+    assert "-3.77" in tab.main.get_by_role("link", name="Newer", exact=True).get_attribute("href")
+
+
+def test_an_offset_beyond_the_end_is_pointed_out(tab, kafka):
+    name = "ahead\x01"
+    kafka_admin.commit_offsets(kafka, name, {("orders", 0): 1_000})
+    expect(tab.visit("/groups/show", name=name)).to_contain_text("beyond the end")
+    for position, offset in (("5", 5), ("earliest", 0)):
+        assert tab.act("reset-offsets", to=position) == "done"
+        assert set(kafka_admin.positions(kafka, name).values()) == {offset}
+    assert tab.act("delete-group") == "done"
+
+
 def test_unusual_records_are_shown_safely(tab, kafka, settings):
     kafka_admin.create(kafka, "odd", 1, 1, {})
     producer = Producer(settings)

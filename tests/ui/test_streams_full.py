@@ -37,7 +37,6 @@ def timed(url, path, **parameters):
     return html
 
 
-@pytest.mark.timeout(1800)
 def test_many_topics():
     with brokers(1) as (_, kafka, url):
         for start in range(0, TOPICS, 100):

@@ -10,6 +10,8 @@ import pytest
 from loggos.protocols.kafka.codec import put_varint
 from loggos.streams.log.batch_header import CODECS, HEADER_BYTES, BatchHeader
 from loggos.streams.log.compression import compress
+from loggos.ui.request import PAGE_ROWS
+from loggos.ui.streams.actions import ResetOffsets
 from loggos.ui.streams.fetching import EXPANDED_BYTES_MAX, Batch
 from loggos.ui.streams.group_reads import ListedGroup, Position
 from loggos.ui.streams.payloads import cut
@@ -58,6 +60,23 @@ def test_pages_have_each_record_once_despite_gaps_and_unordered_times(is_backwar
     assert sorted(seen[::-1] if is_backward else seen, key=lambda each: each[0]) == expected
 
 
+def test_many_partitions_of_tiny_batches_fill_a_page():
+    log = [batch_of(offset, {0: b"a"}, offset) for offset in range(3_000)]  # about what one fetch returns
+    found = Scan(lambda _, offset: log[offset:], "", is_backward=False).run(dict.fromkeys(range(24), range(len(log))))
+    assert len(found.records) == PAGE_ROWS
+
+
+def test_a_filter_finds_text_that_json_has_escaped():
+    log = [batch_of(0, {0: "Müller".encode(), 1: rb'"M\u00fcller"', 2: b"Muller"}), batch_of(3, {0: rb'"M\u00FCller"'})]
+    found = Scan(fetch_from([log]), "müller", is_backward=False).run({0: range(4)})
+    assert [each.offsets.start for each in found.records] == [0, 1, 3]
+
+
+@pytest.mark.parametrize(("typed", "position"), [("Earliest", "earliest"), ("1,234", "1234"), ("7", "7")])
+def test_a_position_is_entered_as_the_pages_show_it(typed, position):
+    assert ResetOffsets(name="g", topic="t", to=typed).command()[-1] == position
+
+
 def test_a_scan_stops_at_its_budget():
     log = [batch_of(offset, {0: b"a"}) for offset in range(100)]
     found = Scan(fetch_from([log]), "b", is_backward=False, budget_bytes=10_000).run({0: range(100)})
@@ -77,6 +96,8 @@ def test_a_batch_that_expands_too_far_or_is_damaged_becomes_one_row(codec):
 def test_payloads_stay_exact_and_bounded():
     assert cut(b'{"a":1.10,"a":1e400}').render().text == '{\n  "a": 1.10,\n  "a": 1e400\n}'
     assert cut("éé".encode(), 3).render().text == "é"
+    assert cut(b"[202201180000000014,null]").render().text.split() == ["[", "202201180000000014,", "null", "]"]
+    assert "caf. au lait" in cut("café au lait".encode("latin-1")).render().text
     for depth in (500, 8000):
         assert len(cut(b"[" * depth + b"]" * depth, 16_000).render().text) == 2 * depth
 

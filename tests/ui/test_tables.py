@@ -81,5 +81,6 @@ def test_a_table_has_columns_lag_snapshots_settings_and_a_query(client, tab, con
 
 def test_a_user_sees_only_what_is_granted(client, tab_of, live, tmp_path):
     tab = tab_of(add_reader(live.cluster, tmp_path, "analyst", "tables idle"))
+    expect(tab.visit("/tables").locator("tbody tr td:first-child")).to_have_text(["idle"])
     expect(tab.visit("/tables/show", name="idle", view="partitions")).to_contain_text("may not read the topic")
     expect(tab.visit("/tables/show", name="stalled")).to_contain_text("Permission denied")

@@ -48,9 +48,9 @@ def measure_lags(kafka: Kafka, tables: Sequence[Mapping[str, Any]], old_ms: int)
     wanted = [{"name": name} for name in {table["topic"] for table in tables}]
     found = kafka.any().ask("Metadata", {"topics": wanted, "allow_auto_topic_creation": False}).topics
     topics = {topic.name: topic for topic in found}
-    keys = [(topic.name, each.partition_index) for topic in found if not topic.error_code for each in topic.partitions]
-    starts = kafka_admin.offsets(kafka, keys, kafka_admin.EARLIEST)
-    ends = kafka_admin.offsets(kafka, keys, kafka_admin.LATEST)
+    leaders = {(topic.name, each.partition_index): each.leader_id for topic in found for each in topic.partitions}
+    starts = kafka_admin.offsets_from_leaders(kafka, leaders, kafka_admin.EARLIEST)
+    ends = kafka_admin.offsets_from_leaders(kafka, leaders, kafka_admin.LATEST)
 
     def measure(table: Mapping[str, Any]) -> Lag:
         topic = topics[table["topic"]]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from loggos.client import membership
 from loggos.client.membership import Member, Progress
@@ -11,6 +12,8 @@ from loggos.ui.area import Problem, View
 from loggos.ui.clients import Clients
 from loggos.ui.failures import NotFoundError
 from loggos.ui.request import AGE_S, Request, link
+
+_SEARCHED: Final = "node {node} {address} {zone} {role}"
 
 
 def load_members(clients: Clients) -> list[Member]:
@@ -69,10 +72,10 @@ def list_members(request: Request) -> View:
     """List the members, and say how many more voters may fail."""
     members = read_members(request)
     voters = [each for each in members if each["role"] == "voter"]
-    search = request.text("search", "")
+    search = request.text("search", "").casefold()
     drains = read_drains(request, members)
     variables = {
-        "members": request.paged([each for each in members if search in "node {node} {address} {zone} {role}".format_map(each)]),
+        "members": request.paged([each for each in members if search in _SEARCHED.format_map(each).casefold()]),
         "leader": next((each for each in members if each["is_leader"]), None),
         "count": len(members),
         "voters": len(voters),

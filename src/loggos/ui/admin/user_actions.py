@@ -109,6 +109,7 @@ class SetRoles(Action, frozen=True):
 
     TITLE = "Set the roles of {name}"
     BUTTON = "Save"
+    WARNING = "This replaces all its roles, so it loses the rights of those that you leave out."
     name: str
     roles: Roles = ""
 
@@ -152,7 +153,7 @@ class Revoke(Action, frozen=True):
 
     TITLE = "Revoke a grant of {who}"
     BUTTON = "Revoke"
-    WARNING = "The change applies at once, also to clients that are connected."
+    WARNING = "The change applies at once, also to clients that are connected. Revoking a denial can give access."
     who: str
     service: str
     prefix: str = ""

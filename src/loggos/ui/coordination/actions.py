@@ -30,6 +30,10 @@ def _argument(value: str) -> str:
     return value
 
 
+def _progress(deleted: int) -> str:
+    return f"stopped after deleting {counted(deleted, 'znode')}: " if deleted else ""
+
+
 class CreateZnode(Action, frozen=True):
     """Creates a persistent znode with an open ACL."""
 
@@ -88,8 +92,11 @@ class DeleteZnode(Action, frozen=True):
             below = list(islice(walk(client, self.path, timeout_s=CALL_TIMEOUT_S), 1, DELETED_MAX + 1)) if self.recursive else []
             if len(below) == DELETED_MAX:
                 raise InputError(f"nothing was deleted, because the subtree has over {DELETED_MAX:,} znodes: use the command")
-            for path, _, _ in reversed(below):
-                with zookeeper(request.clients, "delete", path), suppress(NoNodeError):
-                    client.delete_async(path).get(timeout=CALL_TIMEOUT_S)
+        deleted = 0
+        for path, _, _ in reversed(below):
+            with zookeeper(request.clients, "delete", path, _progress(deleted)) as client, suppress(NoNodeError):
+                client.delete_async(path).get(timeout=CALL_TIMEOUT_S)
+                deleted += 1
+        with zookeeper(request.clients, "delete", self.path, _progress(deleted)) as client:
             client.delete_async(self.path, -1 if self.recursive else self.version).get(timeout=CALL_TIMEOUT_S)
-        return Done(f"Deleted {counted(len(below) + 1, 'znode')}.", link("/znodes", path=posixpath.dirname(self.path)))
+        return Done(f"Deleted {counted(deleted + 1, 'znode')}.", link("/znodes", path=posixpath.dirname(self.path)))

@@ -29,10 +29,10 @@ _REJECTIONS: Final = {
 
 
 @contextmanager
-def zookeeper(clients: Clients, verb: str, path: str) -> Iterator[KazooClient]:
-    """Yield a connected client. Its errors become messages of the form "cannot VERB the znode PATH: reason"."""
+def zookeeper(clients: Clients, verb: str, path: str, preface: str = "") -> Iterator[KazooClient]:
+    """Yield a connected client. Its errors become messages of the form `preface` + "cannot VERB the znode PATH: reason"."""
     check_path(path)
-    failed = f"cannot {verb} the znode {path}"
+    failed = f"{preface}cannot {verb} the znode {path}"
     cluster = clients.cluster
     if not cluster.connected:  # kazoo would queue a change, and make it long after the user has seen it fail
         raise ConnectError(f"{failed}: no node with a leader responds")

@@ -18,6 +18,7 @@ from loggos.protocols.kafka.client import raise_for_error
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.record_codec import single_record_batch
 from loggos.ui.actions import Action, Done, Input
+from loggos.ui.admin.commands import command_words
 from loggos.ui.formatting import counted
 from loggos.ui.request import Request, link
 from loggos.ui.streams.times import parse_time
@@ -34,7 +35,7 @@ Settings = Annotated[str, Input("Settings", "one on each line, such as `retentio
 def _command(verb: str, name: str, options: Iterable[tuple[str, object]] = (), flags: Iterable[str] = ()) -> list[str]:
     """Return a command without the options that are None. A name that looks like an option goes after "--"."""
     words = [word for option, value in options if value is not None for word in (option, str(value))] + list(flags)
-    return [*verb.split(), *words, "--", name] if name.startswith("-") else [*verb.split(), name, *words]
+    return command_words(verb, [name], *words)
 
 
 def _parse_settings(text: str) -> dict[str, str]:
@@ -136,12 +137,8 @@ class SendRecord(Action, frozen=True):
     key: Annotated[str, Input("Key", "its CRC-32 selects the partition, as in librdkafka. Java's producer selects another")] = ""
     value: Annotated[str, Input("Value", is_multiline=True)] = ""
 
-    @property
-    def _text(self) -> str:
-        return self.value.replace("\r\n", "\n")  # a form may send each line break as CR LF
-
     def command(self) -> list[str]:
-        return _command("topic send", self.name, [("--key", self.key or None), ("--value", self._text)])
+        return _command("topic send", self.name, [("--key", self.key or None), ("--value", self.value)])
 
     def run(self, request: Request) -> Done:
         topic = read_topic(request.clients, self.name)
@@ -151,7 +148,7 @@ class SendRecord(Action, frozen=True):
         what = f"cannot send to {self.name}/{partition.number}"
         if partition.leader < 0:
             raise_for_error(Code.LEADER_NOT_AVAILABLE, what)
-        batch = single_record_batch(key, self._text.encode(), int(time.time() * 1000))
+        batch = single_record_batch(key, self.value.encode(), int(time.time() * 1000))
         data = {"name": topic.name, "topic_id": topic.id, "partition_data": [{"index": partition.number, "records": batch}]}
         message = {"acks": _ALL_REPLICAS, "timeout_ms": PRODUCE_TIMEOUT_MS, "topic_data": [data]}
         with request.clients.kafka() as kafka:
@@ -166,14 +163,16 @@ class ResetOffsets(Action, frozen=True):
 
     TITLE = "Reset the offsets of {name}"
     BUTTON = "Reset"
-    WARNING = "the group will skip records, or consume them again. Stop its members first"
+    WARNING = "in every partition of the topic, the group will skip records or consume them again. Stop its members first"
     name: str
     topic: Annotated[str, Input("Topic")]
     to: Annotated[str, Input("Position", "`earliest`, `latest`, an offset, or a time in UTC such as `2026-01-31T12:00`")]
 
     @property
     def _position(self) -> str:
-        return self.to if re.fullmatch("earliest|latest|[0-9]{1,19}", self.to) else parse_time(self.to).isoformat()
+        if re.fullmatch("earliest|latest|[0-9]{1,19}|[0-9]{1,3}(,[0-9]{3}){1,6}", self.to.lower()):
+            return self.to.lower().replace(",", "")  # the pages show offsets with separators
+        return parse_time(self.to).isoformat()
 
     def command(self) -> list[str]:
         return _command("group reset", self.name, [("--topic", self.topic), ("--to", self._position)])

@@ -49,11 +49,11 @@ def _gunzip(body: memoryview) -> bytes:
     return expanded
 
 
-def fetch(kafka: Kafka, topic: Topic, partition: int, offset: int) -> list[Batch]:
-    """Return about FETCH_BYTES of batches, from the first that ends after `offset`. Raises KafkaFailure."""
-    wanted = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": FETCH_BYTES}
+def fetch(kafka: Kafka, topic: Topic, partition: int, offset: int, size: int = FETCH_BYTES) -> list[Batch]:
+    """Return about `size` bytes of batches, from the first that ends after `offset`. Raises KafkaFailure."""
+    wanted = {"partition": partition, "fetch_offset": offset, "partition_max_bytes": size}
     topics = [{"topic": topic.name, "topic_id": topic.id, "partitions": [wanted]}]
-    message = {"max_wait_ms": 0, "min_bytes": 0, "max_bytes": FETCH_BYTES, "isolation_level": _READ_COMMITTED, "topics": topics}
+    message = {"max_wait_ms": 0, "min_bytes": 0, "max_bytes": size, "isolation_level": _READ_COMMITTED, "topics": topics}
     response = kafka.broker(topic.partitions[partition].leader).ask("Fetch", message)
     what = f"cannot read {topic.name}/{partition} at offset {offset}"
     raise_for_error(response.error_code, what)

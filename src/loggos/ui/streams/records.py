@@ -16,13 +16,14 @@ from loggos.streams.log.record_codec import records_in, value_and_headers
 from loggos.ui.area import Download, View
 from loggos.ui.failures import Failure, NotFoundError
 from loggos.ui.request import PAGE_ROWS, Gap, Paged, Request
-from loggos.ui.streams.fetching import fetch
+from loggos.ui.streams.fetching import FETCH_BYTES, fetch
 from loggos.ui.streams.scanning import Scan
 from loggos.ui.streams.times import parse_time
 from loggos.ui.streams.topic_reads import Partition, Topic, offset_ranges
 from loggos.ui.streams.topics import named_partition, named_topic
 
 MERGED_PARTITIONS_MAX: Final = 128  # each takes a fetch, and a place in the cursor
+MERGED_FETCH_BYTES: Final = 8 * FETCH_BYTES  # shared by all partitions, of which a page shows few records each
 _POSITIONS: Final = ("offset", "time", "before", "after", "follow", "order")
 _CURSOR_ENTRY: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,19})")
 
@@ -51,18 +52,26 @@ def _selected_partitions(request: Request, topic: Topic) -> Sequence[Partition]:
     return topic.partitions[:MERGED_PARTITIONS_MAX]
 
 
+def _scan(request: Request, kafka: Kafka, topic: Topic, partitions: int, *, is_backward: bool) -> Scan:
+    size = min(FETCH_BYTES, MERGED_FETCH_BYTES // max(partitions, 1))
+    return Scan(partial(fetch, kafka, topic, size=size), request.text("search", ""), is_backward=is_backward)
+
+
 def _browse(request: Request, kafka: Kafka, topic: Topic, held: Mapping[int, range]) -> dict[str, object]:
     """Return the variables of one page. After a seek the oldest record comes first, so that the one sought is at the top."""
     sought = _seek(request, kafka, topic, held)
     is_backward = sought is None and not request.text("after", "")
     order = "oldest" if sought is not None else request.text("order", "")
-    origin = _clamp(sought or _parse_cursor(request, "before" if is_backward else "after"), held)
+    cursor = sought or _parse_cursor(request, "before" if is_backward else "after")  # it also keeps partitions that are offline
+    if sought is None and not is_backward:
+        cursor = dict.fromkeys(held, 0) | cursor  # no page has shown the records of a partition that has appeared since
+    origin = _clamp(cursor, held)
     ranges = {n: range(held[n].start, offset) if is_backward else range(offset, held[n].stop) for n, offset in origin.items()}
-    found = Scan(partial(fetch, kafka, topic), request.text("search", ""), is_backward=is_backward).run(ranges)
+    found = _scan(request, kafka, topic, len(held), is_backward=is_backward).run(ranges)
     reached = {number: left.stop if is_backward else left.start for number, left in found.left.items()}
     low, high = (reached, origin) if is_backward else (origin, reached)
-    older = _link(request, before=_cursor(low), order=order) if any(low[n] > held[n].start for n in held) else ""
-    newer = _link(request, after=_cursor(high), order=order) if any(high[n] < held[n].stop for n in held) else ""
+    older = _link(request, before=_cursor(cursor | low), order=order) if any(low[n] > held[n].start for n in held) else ""
+    newer = _link(request, after=_cursor(cursor | high), order=order) if any(high[n] < held[n].stop for n in held) else ""
     oldest_first = found.records[::-1] if is_backward else found.records
     onward = older if is_backward else newer
     return {
@@ -79,7 +88,7 @@ def _follow(request: Request, kafka: Kafka, topic: Topic, held: Mapping[int, ran
     """Return the variables of a feed: the newest records after the cursor, and how many offsets did not fit."""
     seen = _parse_cursor(request, "after")
     starts = _clamp(dict.fromkeys(held, 0) | seen, held)
-    scan = Scan(partial(fetch, kafka, topic), request.text("search", ""), is_backward=True)
+    scan = _scan(request, kafka, topic, len(held), is_backward=True)
     found = scan.run({number: range(start, held[number].stop) for number, start in starts.items()})
     return {
         "page": Paged(found.records),
@@ -128,6 +137,7 @@ def _parse_cursor(request: Request, parameter: str) -> dict[int, int]:
 def download_record(request: Request) -> Download:
     """Return the exact bytes of a record's value, or with `part=key` of its key."""
     topic = named_topic(request)
+    topic.require(Operation.READ)
     partition = named_partition(request, topic).number
     offset = request.number("offset")
     part = "key" if request.text("part", "") == "key" else "value"

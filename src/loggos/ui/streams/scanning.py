@@ -9,7 +9,9 @@ distance until the response reaches that position, and doubles it afterwards, so
 
 from __future__ import annotations
 
+import json
 import math
+import re
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -66,16 +68,19 @@ class Scan:
         self, fetch: Callable[[int, int], list[Batch]], text: str, *, is_backward: bool, budget_bytes: int = SCAN_BYTES_MAX
     ) -> None:
         self._fetch = fetch
-        self._needle = text.encode().lower()
+        escaped = re.sub(r"[^\x00-\x7f]+", lambda found: json.dumps(found[0])[1:-1], text)  # as Python writes JSON by default
+        self._needles = {each.encode().lower() for each in (text, escaped) if each}
         self._is_backward = is_backward
         self._budget_bytes = budget_bytes
 
     def run(self, ranges: Mapping[int, range]) -> Found:
         """Return up to PAGE_ROWS records in `ranges`. Each partition gets one step beyond the budget, so every scan advances."""
         readers = [_Reader(partition, offsets, deque(), deque()) for partition, offsets in ranges.items()]
+        budget_bytes = self._budget_bytes
         for reader in readers:
             if reader.unread:
                 self._step(reader)
+        self._budget_bytes = budget_bytes  # the first fetches of many partitions would leave nothing for the page
         records: list[Record] = []
         while len(records) < PAGE_ROWS and (active := [each for each in readers if each.matches or each.unread]):
             reader = min(active, key=self._rank)
@@ -144,7 +149,7 @@ class Scan:
         """Return a batch's nearest matches: one more than a page, so that the last one marks where the next page begins."""
         body = batch.expand()
         self._budget_bytes -= len(body) if batch.header.codec else 0
-        if self._needle and self._needle not in bytes(body).lower():
+        if self._needles and not self._is_in(bytes(body)):
             return []
         self._budget_bytes -= max(batch.header.records, 0) * RECORD_COST_BYTES
         base = batch.header.base
@@ -153,13 +158,17 @@ class Scan:
         return [_record(partition, batch.header, each) for each in nearest]
 
     def _is_match(self, record: BatchRecord) -> bool:
-        if not self._needle:
+        if not self._needles:
             return True
-        if self._needle not in bytes(record.whole).lower():
+        if not self._is_in(bytes(record.whole)):
             return False
         value, headers = value_and_headers(record)
         fields = [record.key, value, *(part for header in headers for part in header)]
-        return any(self._needle in field.lower() for field in fields if field)
+        return any(self._is_in(field) for field in fields if field)
+
+    def _is_in(self, data: bytes) -> bool:
+        lowered = data.lower()
+        return any(needle in lowered for needle in self._needles)
 
 
 def _record(partition: int, batch: BatchHeader, record: BatchRecord) -> Record:

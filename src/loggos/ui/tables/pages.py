@@ -11,7 +11,7 @@ from loggos.client.tables.reader_settings import nameservice_of, spark_settings
 from loggos.ui.area import View
 from loggos.ui.request import Request, link
 from loggos.ui.tables.problems import problem_of
-from loggos.ui.tables.reads import Table, read_names, read_table, read_tables, read_webhdfs
+from loggos.ui.tables.reads import Table, read_table, read_tables, read_webhdfs, readable_names
 
 AGE_S: Final = 14.0  # a sink commits once a minute
 LIST_AGE_S: Final = 29.0
@@ -22,7 +22,7 @@ _VIEWS: Final = ("Columns", "Partitions", "Snapshots", "Connect")
 def list_tables(request: Request) -> View:
     """List the tables, with their sizes and lags."""
     search = request.text("search", "").lower()
-    names = request.paged([name for name in request.read("Tables", read_names) if search in name.lower()], size=LIST_ROWS)
+    names = request.paged([name for name in readable_names(request) if search in name.lower()], size=LIST_ROWS)
     tables: list[Any] = request.read("Tables", read_tables, tuple(names.rows), age_s=LIST_AGE_S)
     return View("tables/list.html", "Tables", {"tables": replace(names, rows=tables), "search": search})
 

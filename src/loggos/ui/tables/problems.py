@@ -10,7 +10,7 @@ from typing import Final
 from loggos.ui.area import Problem
 from loggos.ui.formatting import counted, duration
 from loggos.ui.request import Request, link
-from loggos.ui.tables.reads import STALLED_MS, Table, read_names, read_tables
+from loggos.ui.tables.reads import STALLED_MS, Table, read_tables, readable_names
 
 CHECKED_MAX: Final = 100  # each table costs the nodes three requests
 AGE_S: Final = 120.0  # two of a sink's commits
@@ -18,7 +18,7 @@ AGE_S: Final = 120.0  # two of a sink's commits
 
 def find_problems(request: Request) -> list[Problem]:
     """Return one problem of each kind for the overview."""
-    names = request.read("Tables", read_names, age_s=AGE_S)
+    names = readable_names(request, AGE_S)
     if len(names) > CHECKED_MAX:
         request.mark_stale("Tables", f"only the first {CHECKED_MAX} tables are checked here: the page Tables shows all")
     by_state = defaultdict(list)

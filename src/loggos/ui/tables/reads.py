@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import posixpath
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final
 
 from loggos.client.tables import summary
 from loggos.client.tables.lag import Lag, measure_lags
-from loggos.client.tables.pointers import Pointers, TableNotFound
+from loggos.client.tables.pointers import ROOT, Pointers, TableNotFound
+from loggos.security.grants import ANONYMOUS, Operation, ResourceType
+from loggos.ui.admin.caller import read_caller
 from loggos.ui.clients import Clients
 from loggos.ui.failures import EXPECTED_ERRORS, Failure, NotFoundError, classify, describe
+from loggos.ui.request import AGE_S, Request
 
 STALLED_MS: Final = 3_600_000  # 60 times a sink's usual interval
 _NO_TOPIC: Final = Lag(unknown_because="no sink has written this table")
@@ -46,9 +51,19 @@ class Table:
         return ("behind", "info") if self.lag.total else ("up to date", "good")
 
 
-def read_names(clients: Clients) -> list[str]:
-    """Return the names of all tables."""
+def _read_names(clients: Clients) -> list[str]:
     return Pointers(clients.cluster).names()
+
+
+def readable_names(request: Request, age_s: float = AGE_S) -> list[str]:
+    """Return the names of the tables that the user may read. Without the right to list all, they come from its grants."""
+    user = read_caller(request).principal if request.clients.profile else ANONYMOUS
+    may_read = partial(user.allows, Operation.READ, ResourceType.ZNODE)
+    if may_read(ROOT):
+        names = request.read("Tables", _read_names, age_s=age_s)
+    else:
+        names = sorted({posixpath.basename(each.name) for each in user.grants if posixpath.dirname(each.name) == ROOT})
+    return [name for name in names if may_read(f"{ROOT}/{name}")]
 
 
 def read_table(clients: Clients, name: str) -> Table:
