@@ -70,6 +70,7 @@ class Workload(Record, frozen=True):
     setbacks: int = 0  # the replicas that ended by themselves since one last got ready
     retry_ms: int = 0  # no replica is created before this time
     idle_ms: int = 0  # since when a temporary workload has had nothing to run, or 0
+    stable_replicas: int = 0  # `replicas` when it last left the revision `stable`
 
 
 class Revision(Record, frozen=True):

@@ -12,7 +12,7 @@ from loggos.base.events import NodeDrainChanged
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.views import Status
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.commands import Apply, Revert, StartRun, Stop
+from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.controller.plan import TEMPORARY_KEPT_MS
 from loggos.fleet.table_rows import RunState
 from loggos.fleet.workloads import (
@@ -201,3 +201,32 @@ def test_a_schedule_that_was_temporary_by_mistake_stays_after_a_revert() -> None
     world.pass_time(TEMPORARY_KEPT_MS)
     world.run(2)
     assert status(world).state == "scheduled"
+
+
+@pytest.mark.parametrize("kind", ["singleton", "every_node", "counted"])
+def test_a_failed_update_restores_the_count_that_the_autoscaler_had_chosen(kind: str) -> None:
+    world = started(KINDS["autoscaled"])
+    world.do(Scale("api", 5))
+    world.run(3)
+    world.apply(replace(KINDS[kind], command=("unready",)), ticks=1)
+    attempt(world, replace(KINDS[kind], command=("missing",)))
+    assert (status(world).state, len(world.serving())) == ("reverted", 5)
+
+
+def test_a_singleton_with_nowhere_to_go_can_be_scaled_to_zero() -> None:
+    world = started(service(is_exclusive=True, constraints=ON_NODE_1))
+    world.event(NodeDrainChanged(1, is_draining=True))
+    world.do(Scale("api", 0))
+    world.run(5)
+    assert not world.open()
+
+
+def test_a_replica_that_serves_until_it_has_moved_outlasts_a_restart_of_its_node() -> None:
+    world = started(service(is_on_every_node=True, constraints=ON_NODE_1))
+    (before,) = world.serving()
+    world.apply(service(command="unready", is_on_every_node=True, constraints=OFF_NODE_1), ticks=2)
+    world.silence(1)
+    world.run(2)
+    world.join(1, world.machine.nodes[1].offer)
+    world.run(30)
+    assert [task.id for task in world.serving()] == [before.id]

@@ -118,7 +118,8 @@ class ServicePlanner:
         """Stop the old task, and create its successor only when it has ended (F8)."""
         nodes = step.open_nodes(step.spec)
         for task in replicas.old:
-            if (nodes and replicas.is_outdated(task)) or step.fits(step.spec, nodes, without=task):
+            is_unwanted = not step.workload.replicas or (bool(nodes) and replicas.is_outdated(task))
+            if is_unwanted or step.fits(step.spec, nodes, without=task):
                 step.end(task, replicas.why_old(task))
             else:
                 step.recheck()  # it is better off outdated, or on a draining node, than on none
@@ -204,7 +205,7 @@ class ServicePlanner:
 
     def _serves_until_moved(self, step: Step, replicas: Replicas, task: Task) -> bool:
         """Return whether a replica stays on a node that the current revision excludes, because that serves nowhere yet."""
-        if not replicas.is_outdated(task) or not step.is_serving(task) or step.is_displaced(task):
+        if not replicas.is_outdated(task) or not task.is_published or step.is_overdue(task) or step.is_displaced(task):
             return False
         is_in_the_way = step.machine.spec_of(task).is_exclusive and bool(step.open_nodes(step.spec))
         return not is_in_the_way and not any(map(step.is_serving, replicas.good))

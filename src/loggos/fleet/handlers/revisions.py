@@ -47,16 +47,21 @@ class RevisionSteps(FleetTables):
         before = self.spec_of(workload)
         spec = self.revisions[workload.name, number].spec
         keeps_count = spec.autoscale is not None or declared_replicas(spec) == declared_replicas(before)
+        stable_replicas = workload.replicas if workload.revision == workload.stable else workload.stable_replicas
+        # The autoscaler waits for a revert, so it cannot restore a count that the abandoned revision has lowered.
+        restores_count = spec.autoscale is not None and number == workload.stable
+        replicas = max(workload.replicas, stable_replicas) if restores_count else workload.replicas
         is_service = spec.kind is Kind.SERVICE
         has_same_schedule = (spec.cron, spec.zone) == (before.cron, before.zone)
         return replace(
             workload,
             revision=number,
             term=int(index),
-            replicas=allowed_replicas(spec, workload.replicas) if keeps_count else declared_replicas(spec),
+            replicas=allowed_replicas(spec, replicas) if keeps_count else declared_replicas(spec),
             rollout=RolloutState.ROLLING if is_service else RolloutState.DONE,
             rollout_index=int(index),
             stable=workload.stable if is_service else number,
+            stable_replicas=stable_replicas,
             failed=0,
             failure="",
             setbacks=0,
