@@ -167,3 +167,41 @@ def test_results_equal_a_consumers_after_compaction(servers, client, rows):
     assert rows("SELECT partition, offset, key, n FROM latest.compacted ORDER BY ALL") == [r for r in expected if None not in r]
     sink(client, "compacted")
     assert rows("SELECT _topic_partition, _offset, decode(_key), n FROM tables.compacted ORDER BY ALL") == expected
+
+
+def test_the_fields_of_a_wide_nested_record_are_typed(servers, rows):
+    """Change data capture nests a database row, whose 40 columns do not make it a map."""
+    write(servers, "captured", [{"after": {f"c{column}": number for column in range(40)}} for number in (9, 10, None)])
+    assert rows("SELECT max(after.c39), count(after.c39) FROM topics.captured") == [(10, 2)]
+
+
+@pytest.mark.parametrize("field", ["stock.item7", "a.b.c.d.n"])
+def test_a_field_that_stays_json_is_reported(servers, session, warnings, field):
+    write(servers, "untyped", [{"stock": {f"item{n}": n}, "a": {"b": {"c": {"d": {"n": n}}}}} for n in range(40)])
+    session.table("SELECT *, stock->>'item7' FROM topics.untyped")
+    assert not warnings
+    session.table(f"SELECT max({field}) FROM topics.untyped")
+    assert warnings[0].startswith(f"{field} in topics.untyped is JSON, which is compared as text")
+
+
+def test_numbers_in_a_field_that_is_null_in_the_sample_are_reported(servers, session, warnings):
+    usual = [{"refund": None, "note": None}] * (SAMPLE_RECORDS + 1)
+    write(servers, "sparse", [*usual, {"refund": 9, "note": "late"}, {"refund": 10}, *usual])
+    assert session.table("SELECT max(refund) r, max(note) n FROM topics.sparse").to_pylist() == [{"r": "9", "n": "late"}]
+    assert [warning.partition(",")[0] for warning in warnings] == ["refund in topics.sparse has numbers but is text"]
+
+
+def test_a_json_line_among_text_does_not_put_the_text_in_quotes(servers, session, warnings):
+    write(servers, "log-lines", [b"ERROR disk", b"INFO ok", {"level": "info"}])
+    assert session.table("FROM topics.log-lines WHERE value LIKE 'ERROR%' OR level = 'info'").num_rows == 2
+    assert not warnings
+    assert session.table("FROM topics.log-lines WHERE value->>'level' = 'info'").num_rows == 1
+    assert "in quotes" in warnings[0]
+
+
+def test_a_column_that_hides_a_field_is_reported(servers, session, warnings):
+    write(servers, "readings", [{"sensor": "a", "value": 10}, {"sensor": "b", "value": 9}])
+    session.table("FROM topics.readings; SELECT value->>'a' FROM topics.readings; SELECT value, value_value FROM topics.readings")
+    assert not warnings
+    session.table("SELECT sensor FROM topics.readings ORDER BY value DESC LIMIT 1")
+    assert warnings == ["value in topics.readings is the record's value: the JSON field of that name is value_value"]

@@ -20,6 +20,8 @@ def marked(statement):
         ("SELECT topics.a FROM system.topics ORDER BY 1, topics.b", "SELECT topics.a FROM <system topics> ORDER BY 1, topics.b"),
         ("DESCRIBE /* it's */ topics.2026", "DESCRIBE /* it's */ <topics 2026>"),
         ("SELECT offset, max(offset) LIMIT (1) OFFSET 2", 'SELECT "offset", max("offset") LIMIT (1) OFFSET 2'),
+        ("FROM t SELECT 2*offset, * OFFSET 2", 'FROM t SELECT 2*"offset", * OFFSET 2'),
+        ("SELECT topics.a.x, topics.ab.x FROM topics.a", "SELECT <topics a>.x, topics.ab.x FROM <topics a>"),
     ],
 )
 def test_tables_are_replaced(statement, expected):

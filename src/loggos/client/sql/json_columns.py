@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,21 +18,25 @@ from loggos.client.sql.statements import quote_name, quote_text
 
 MISFIT: Final = "loggos_misfit"  # takes a warning and the value, and returns true
 FIELDS_MAX: Final = 200  # the most frequent ones; every field costs time for every record
-STRUCT_FIELDS_MAX: Final = 32  # an object with more keys is probably a map, and stays JSON
+STRUCT_FIELDS_MAX: Final = 32  # an object with more keys, most of them rare, is probably a map and stays JSON
 STRUCT_DEPTH_MAX: Final = 3  # deeper objects and arrays stay JSON, which bounds the recursion
 _EXACT_DOUBLES: Final = 2**53  # below this, a double holds every integer
 _ITEM: Final = ""  # in a path, any item of an array; a field without a name gets no column
 _KINDS: Final[tuple[type, ...]] = (dict, list, float, bool, str)  # the earlier one wins a tie
 
 
-def parse_objects(values: Iterable[bytes]) -> list[dict[str, Any]]:
-    """Return those of `values` that are JSON objects, decoded. Like DuckDB, this accepts the NaN that Python writes."""
-    objects = []
+def parse_values(values: Iterable[bytes]) -> list[Any]:
+    """Return those of `values` that are JSON, decoded. Like DuckDB, this accepts the NaN that Python writes."""
+    decoded = []
     for value in values:
         with suppress(ValueError, RecursionError):
-            if isinstance(decoded := json.loads(value.decode()), dict):
-                objects.append(decoded)
-    return objects
+            decoded.append(json.loads(value.decode()))
+    return decoded
+
+
+def objects_among(values: Iterable[Any]) -> list[dict[str, Any]]:
+    """Return the objects among decoded JSON values."""
+    return [value for value in values if type(value) is dict]
 
 
 class JsonColumns:
@@ -45,9 +49,25 @@ class JsonColumns:
         self._table = table
         self._pointers: list[str] = []
         self._field_count = 0
+        self._hidden: dict[str, str] = {}  # the column of each field with a reserved name
+        self._untyped: dict[tuple[str, ...], set[str]] = {}  # the keys of each object that stays JSON
         self.expressions = self._members("value", objects, (), set(reserved))
         pointers = ", ".join(map(quote_text, self._pointers))
         self.extraction = f"CASE WHEN json_valid(value) THEN json_extract_string(value, [{pointers}]) END" if pointers else "NULL"
+
+    def warnings(self, words: Collection[str]) -> Iterator[str]:
+        """Yield a warning for each hidden or untyped field that a statement with these `words` seems to use."""
+        for key, name in self._hidden.items():
+            is_used_as_json = key == "value" and "->" in words
+            if key in words and name.lower() not in words and not is_used_as_json:
+                yield f"{key} in {self._table} is the record's {key}: the JSON field of that name is {name}"
+        for path, keys in self._untyped.items():
+            if all(key == _ITEM or key.lower() in words for key in path):
+                for key in sorted(key for key in keys if key.lower() in words):
+                    yield (
+                        f"{_dotted((*path, key))} in {self._table} is JSON, which is compared as text: "
+                        f"read it with ->>{quote_text(key)}, and cast a number"
+                    )
 
     def _members(self, text: str, objects: Sequence[dict[str, Any]], path: tuple[str, ...], taken: set[str]) -> dict[str, str]:
         values: dict[str, list[Any]] = defaultdict(list)
@@ -55,7 +75,8 @@ class JsonColumns:
             for key, value in each.items():
                 values[key].append(value)
         usable = [key for key in values if key and key.isprintable()]
-        names = _column_names(sorted(usable, key=lambda key: -len(values[key]))[:FIELDS_MAX], taken)
+        names = _column_names(sorted(usable, key=lambda key: -len(values[key]))[:FIELDS_MAX], set(taken))
+        self._hidden |= {key.lower(): name for key, name in names.items() if key.lower() in taken}
         paths = {key: (*path, key) for key in values if key in names}
         return {names[key]: self._expression(self._field(text, paths[key]), values[key], paths[key]) for key in paths}
 
@@ -69,11 +90,14 @@ class JsonColumns:
 
     def _expression(self, text: str, values: list[Any], path: tuple[str, ...]) -> str:
         counts = Counter(float if type(value) is int else type(value) for value in values if value is not None)
-        kind = max(_KINDS, key=lambda each: counts[each]) if counts else str
+        if not counts:
+            report = self._report(text, path, "has numbers but is text, because the sample has none; cast it to compare them")
+            return f"CASE WHEN TRY_CAST({text} AS DOUBLE) IS NULL THEN {text} WHEN {report} THEN {text} END"
+        kind = max(_KINDS, key=lambda each: counts[each])
         if kind is str:
             return text
         if kind is dict:
-            return self._object(text, [value for value in values if type(value) is dict], path)
+            return self._object(text, objects_among(values), path)
         if kind is list:
             return self._array(text, [item for value in values if type(value) is list for item in value], path)
         if kind is float and any(type(value) is float and math.isfinite(value) for value in values):
@@ -82,11 +106,14 @@ class JsonColumns:
         return f"CASE WHEN {fits} THEN {converted} {self._misfit(text, path, expected)} END"
 
     def _object(self, text: str, objects: list[dict[str, Any]], path: tuple[str, ...]) -> str:
-        is_small = len({key for each in objects for key in each}) <= STRUCT_FIELDS_MAX
+        keys = {key for each in objects for key in each}
+        mean_size = sum(map(len, objects)) / len(objects)
+        is_record = len(keys) <= max(STRUCT_FIELDS_MAX, min(2 * mean_size, FIELDS_MAX))
         is_within_limits = len(path) <= STRUCT_DEPTH_MAX and self._field_count < FIELDS_MAX
-        if is_small and is_within_limits and (members := self._members(text, objects, path, set())):
+        if is_record and is_within_limits and (members := self._members(text, objects, path, set())):
             packed = ", ".join(f"{quote_name(name)} := {expression}" for name, expression in members.items())
             return f"CASE WHEN starts_with({text}, '{{') THEN struct_pack({packed}) {self._misfit(text, path, 'an object')} END"
+        self._untyped[path] = keys
         return as_json(text)
 
     def _array(self, text: str, items: list[Any], path: tuple[str, ...]) -> str:
@@ -114,11 +141,10 @@ class JsonColumns:
 
     def _report(self, text: str, path: tuple[str, ...], problem: str) -> str:
         """Return SQL that warns about a field, and is true."""
-        name = "".join("[]" if key == _ITEM else f".{key}" for key in path)[1:]
         outer = path[: path.index(_ITEM)] if _ITEM in path else path
         is_plain = len(outer) == 1 and outer[0].isidentifier()
         original = f"value->>{quote_text(outer[0] if is_plain else _pointer(outer))}"
-        warning = f"{name} in {self._table} {problem}: {original} has every value as text"
+        warning = f"{_dotted(path)} in {self._table} {problem}: {original} has every value as text"
         return f"{MISFIT}({quote_text(warning)}, {text})"
 
 
@@ -138,6 +164,10 @@ def _column_names(keys: list[str], taken: set[str]) -> dict[str, str]:
 def as_json(text: str) -> str:
     """Return SQL that converts `text` to JSON. What is malformed becomes a JSON string, on which no JSON function fails."""
     return f"coalesce(TRY_CAST({text} AS JSON), to_json({text}))"
+
+
+def _dotted(path: tuple[str, ...]) -> str:
+    return "".join("[]" if key == _ITEM else f".{key}" for key in path)[1:]
 
 
 def _pointer(path: tuple[str, ...]) -> str:

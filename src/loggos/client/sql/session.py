@@ -234,7 +234,7 @@ class SqlSession:
             else:
                 rows = TopicSource(self._sources, table, words, since_ms, self._cancelled)
                 self._topics.append(rows)
-                view = rows.view(source)
+                view = rows.view(source, self._note)
         except (UnknownTopic, TableNotFound):
             raise SqlError(unknown_table(str(table), self.tables())) from None
         self._database.register(source, rows)

@@ -24,14 +24,15 @@ _TOKEN: Final = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
-_TABLE: Final = re.compile(
-    rf'("?)(?P<schema>{"|".join(SCHEMAS)})\1\s*\.\s*(?:"(?P<quoted>(?:[^"]|"")+)"|(?P<bare>\w+(?:[.-]\w+)*))', re.IGNORECASE
-)
+_SCHEMA: Final = rf'("?)(?P<schema>{"|".join(SCHEMAS)})\1\s*\.\s*'
+_QUOTED: Final = r'"(?P<quoted>(?:[^"]|"")+)"'
+_TABLE: Final = re.compile(rf"{_SCHEMA}(?:{_QUOTED}|(?P<bare>\w+(?:[.-]\w+)*))", re.IGNORECASE)
+_COLUMN_PREFIX: Final = re.compile(rf"{_SCHEMA}(?:{_QUOTED}|(?P<bare>\w+))(?=\.)", re.IGNORECASE)  # of `topics.orders.item`
 _BEFORE_TABLE: Final = {"join", "describe", "desc", "summarize", "show", "table", "copy", "pivot", "unpivot", "using"}
 _AFTER_FROM_CLAUSE: Final = {"select", "where", "group", "having", "window", "qualify", "order", "limit", "returning", "values"}
 _FUNCTIONS_WITH_FROM: Final = {"extract", "trim", "substring", "overlay"}
 _BEFORE_OPERAND: Final = {
-    *"([,=<>+-/%|:",
+    *"([,=<>+-*/%|:",
     *("select", "distinct", "by", "where", "having", "qualify", "on", "and", "or", "not", "between"),
     *("case", "when", "then", "else", "exclude"),
 }
@@ -106,18 +107,23 @@ def rewrite(statement: str, view_of: Callable[[TableName], str]) -> tuple[str, l
     Each table is replaced by `view_of(table)`. The reserved word `offset` is quoted where it can only mean the column.
     """
     pieces: list[str] = []
-    tables: dict[TableName, None] = {}
+    tokens = list(_tokens_in_context(statement))
+    matches = (_TABLE.match(statement, token.start()) for token, _, may_be_table in tokens if may_be_table)
+    tables = dict.fromkeys(_table_name(found) for found in matches if found)
     copied = 0
-    for token, previous, may_be_table in _tokens_in_context(statement):
-        if may_be_table and (found := _TABLE.match(statement, token.start())):
-            table = TableName(found["schema"].lower(), found["bare"] or found["quoted"].replace('""', '"'))
-            tables[table] = None
-            pieces += [statement[copied : token.start()], view_of(table)]
+    for token, previous, may_be_table in tokens:
+        found = (_TABLE if may_be_table else _COLUMN_PREFIX).match(statement, token.start())
+        if found and previous != "." and _table_name(found) in tables:
+            pieces += [statement[copied : token.start()], view_of(_table_name(found))]
             copied = found.end()
         elif token[0].lower() == "offset" and previous in _BEFORE_OPERAND:
             pieces += [statement[copied : token.start()], '"offset"']
             copied = token.end()
     return "".join([*pieces, statement[copied:]]), list(tables)
+
+
+def _table_name(found: re.Match[str]) -> TableName:
+    return TableName(found["schema"].lower(), found["bare"] or found["quoted"].replace('""', '"'))
 
 
 def _tokens_in_context(statement: str) -> Iterator[tuple[re.Match[str], str, bool]]:
@@ -147,4 +153,5 @@ def _tokens_in_context(statement: str) -> Iterator[tuple[re.Match[str], str, boo
             level.is_in_from_clause &= word not in _AFTER_FROM_CLAUSE
         if word in (")", "]", "}") and len(levels) > 1:
             levels.pop()
-        previous = word
+        is_all_columns = word == "*" and previous in ("select", "distinct", ",")
+        previous = "" if is_all_columns else word

@@ -7,14 +7,14 @@ of its threads. Every scan has its own consumer, and all read the same offsets.
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
 
-from loggos.client.sql.json_columns import JsonColumns, as_json, parse_objects
+from loggos.client.sql.json_columns import JsonColumns, as_json, objects_among, parse_values
 from loggos.client.sql.sources import Sources
 from loggos.client.sql.statements import TableName, quote_name
 from loggos.client.streams.arrow_batches import SCHEMA, SCHEMA_WITH_HEADERS, BatchReader, OffsetRange
@@ -56,9 +56,12 @@ class TopicSource:
         with self._new_reader({**self._settings, **_SAMPLING}) as reader:
             whole = reader.ranges(table.name)
             self._ranges = whole if self._since_ms is None else reader.ranges(table.name, self._since_ms)
-            self._sample = parse_objects(_sample(reader, table.name, self._ranges))
+            values = _sample(reader, table.name, self._ranges)
+            decoded = parse_values(values)
+            self._is_mostly_text = len(decoded) < len(values) / 2
+            self._sample = objects_among(decoded)
             if self._ranges != whole:  # A query must not lose a column just because a period was quiet.
-                self._sample += _other_fields(parse_objects(_sample(reader, table.name, whole)), self._sample)
+                self._sample += _other_fields(objects_among(parse_values(_sample(reader, table.name, whole))), self._sample)
 
     def __arrow_c_schema__(self) -> object:
         return self._schema.__arrow_c_schema__()
@@ -66,12 +69,16 @@ class TopicSource:
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return pa.RecordBatchReader.from_batches(self._schema, self._scan()).__arrow_c_stream__(requested_schema)
 
-    def view(self, source: str) -> str:
+    def view(self, source: str, warn: Callable[[str], None]) -> str:
         """Return the query that defines the table, given the name under which this object is registered."""
         fields = JsonColumns(str(self._table), self._sample, (*_COLUMNS, *_COLUMNS_ON_REQUEST))
+        for warning in fields.warnings(self._words):
+            warn(warning)
         columns = {name: quote_name(name) for name in _COLUMNS}
-        if self._sample or "->" in self._words:
+        if (self._sample and not self._is_mostly_text) or "->" in self._words:
             columns["value"] = as_json("value")
+            if self._is_mostly_text:
+                warn(f"value in {self._table} has its text in quotes, because the query uses -> or ->>: value->>'$' has none")
         columns |= {name: name for name in _COLUMNS_ON_REQUEST if name in self._words}
         columns |= fields.expressions
         selected = ", ".join(f"{expression} AS {quote_name(name)}" for name, expression in columns.items())
