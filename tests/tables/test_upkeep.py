@@ -1,7 +1,9 @@
 """A table stays small, and upkeep disturbs neither readers nor other writers."""
 
 import random
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from statistics import mean
 
 import pytest
@@ -114,6 +116,48 @@ def test_the_manifests_of_many_days_are_merged(client, name):
     assert len(table.current_snapshot().manifests(table.io)) == 2
     assert len(table.scan("n = 4").plan_files()) == 1
     assert column(client, name) == list(range(11))
+
+
+@pytest.mark.process
+def test_two_sinks_on_a_busy_topic_do_not_defeat_each_others_merges_for_ever(client, name):
+    driven = Driven(store_of(client, name))
+    driven.rounds(2)
+    driven.clock.ms += DAY_MS
+    turns = [threading.Semaphore(1), threading.Semaphore(0)]
+    has_ended = threading.Event()
+    first_file = path_of(min(task.file.file_path for task in load(client, name).scan().plan_files()))
+
+    class SlowMerges:
+        """Files with which a merge takes until the other sink has begun its own. Meanwhile a record arrives."""
+
+        def __init__(self, number):
+            self.number = number
+
+        def __getattr__(self, attribute):
+            return getattr(client.fs, attribute)
+
+        def cat_file(self, path):
+            if path == first_file and not has_ended.is_set():
+                driven.source.end += 1
+                assert driven.source.end < 10, "no merge succeeds"
+                turns[1 - self.number].release()
+                turns[self.number].acquire()
+            return client.fs.cat_file(path)
+
+    def run(number):
+        store = TableStore(Pointers(client), TableFileIO(fs=SlowMerges(number)), name)
+        turns[number].acquire()
+        try:
+            Sink(driven.source, store, SinkOptions(), now_ms=driven.clock).run()
+        finally:
+            has_ended.set()
+            turns[1 - number].release()
+
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(run, range(2)))
+    driven.rounds(1)
+    assert [each["operation"] for each in summary(client, name)["snapshots"]].count("replace") == 1
+    assert column(client, name) == list(range(driven.source.end))
 
 
 @pytest.mark.full

@@ -40,6 +40,7 @@ COLUMNS_PROPERTY: Final = "loggos.columns"  # "declared" from the first time tha
 ROUND_BYTES_MAX: Final = 512 << 20  # of rows as Arrow, which compress to about a block; a failure repeats no more than this
 LAST_ROUND_S: Final = 2.0  # for reading after a request to stop; the fleet allows 10 s between SIGTERM and SIGKILL
 ONCE_PATIENCE_S: Final = 60.0  # how long a single run retries without success; many times as long as a change of leader
+_UPKEEP_ATTEMPTS: Final = 5  # outlasts the appends of a few other sinks; another program's commits must not stop the copying
 _RETRY_S_MIN: Final = 0.2  # about one election
 _RETRY_S_MAX: Final = 10.0  # how late a sink notices the end of a long outage
 _logger = logging.getLogger("loggos.client.tables")
@@ -149,9 +150,24 @@ class Sink:
             behind = sum(each.end - progress.offsets[each.partition] for each in available)
             self._report(Copied(rows, progress.errors - stored.errors, behind))
         self._source.show_lag(GROUP_PREFIX + self._store.name, progress.offsets)
-        if not self._stopping.is_set():
-            self._upkeep.run(version)
+        self._do_upkeep(version)
         return self._has_reached_goal(progress.offsets, available)
+
+    def _do_upkeep(self, version: Version) -> None:
+        """Do the upkeep, and repeat it after a conflict.
+
+        The winner of the conflict is by then busy with the same merge. If the loser appended rows next, that merge would fail
+        too, and on a busy topic the two sinks would defeat each other for ever.
+        """
+        for _ in range(_UPKEEP_ATTEMPTS):
+            if self._stopping.is_set():
+                return
+            try:
+                self._upkeep.run(version)
+                return
+            except VersionChanged:
+                _logger.info("another commit to table %s came before a merge", self._store.name)
+                version = self._load_or_create()
 
     def _has_reached_goal(self, offsets: Mapping[int, int], available: Sequence[OffsetRange]) -> bool:
         """Return whether the sink has caught up. The goal stays fixed, so a single run ends even if producers are faster."""
