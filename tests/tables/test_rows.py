@@ -63,6 +63,14 @@ def test_inference_follows_the_majority_and_adds_later_fields():
     assert second["_raw"].to_pylist() == [None, b'{"A": 1}', b'{"_offset": 1}', b'{"_pos": 1}']
 
 
+@pytest.mark.parametrize("field", ["__filename", "__fragment_index", "__batch_index", "__last_in_fragment", "_copied_day"])
+def test_a_field_whose_name_would_make_the_table_unreadable_gets_no_column(field):
+    rows = builder()
+    value = json.dumps({field: 1}).encode()
+    assert rows.build(batch_of([value]))["_raw"].to_pylist() == [value]
+    assert columns_of(rows.schema) == []
+
+
 def test_fields_beyond_the_limit_stay_in_error_rows():
     rows = builder()
     rows.build(batch_of([b'{"f%d": 1}' % number for number in range(INFERRED_COLUMNS_MAX + 5)]))

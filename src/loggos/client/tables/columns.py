@@ -41,6 +41,9 @@ _INFERRED: Final = {bool: "boolean", int: "bigint", float: "double", str: "text"
 _HUGE_INTEGER: Final = f"decimal({_DECIMAL_DIGITS_MAX},0)"  # Half of all unsigned 64-bit hashes exceed a bigint.
 # The specification's metadata columns. Spark refuses to read a table's own column with such a name.
 _RESERVED: Final = frozenset({"_file", "_pos", "_deleted", "_spec_id", "_partition", "_row_id", "_last_updated_sequence_number"})
+# Arrow's scanner adds these columns to every file, so pyiceberg cannot read a file that already has one.
+_SCANNER_COLUMNS: Final = frozenset({"__filename", "__fragment_index", "__batch_index", "__last_in_fragment"})
+PARTITION_FIELD: Final = "_copied_day"  # Iceberg's Java library rejects a partition field that has the name of another column.
 
 RECORD_SCHEMA: Final = Schema(
     types.NestedField(1, "_topic_partition", types.IntegerType(), doc="The record's partition"),
@@ -133,6 +136,8 @@ def name_problem(name: str, existing: Sequence[Column]) -> str:
         return "the sink fills a column of that name"
     if name.lower() in _RESERVED:
         return "Iceberg reserves that name for a metadata column"
+    if name in _SCANNER_COLUMNS or name == PARTITION_FIELD:
+        return "pyiceberg or Spark could not read a table with a column of that name"
     if any(name.lower() == column.name.lower() for column in existing):
         return "another column has that name, and SQL ignores case"
     return ""

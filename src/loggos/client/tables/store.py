@@ -31,7 +31,7 @@ from pyiceberg.transforms import DayTransform
 
 from loggos.client.errors import VersionChanged
 from loggos.client.tables.catalog import NO_RETRIES, new_location
-from loggos.client.tables.columns import RECORD_SCHEMA
+from loggos.client.tables.columns import PARTITION_FIELD, RECORD_SCHEMA
 from loggos.client.tables.data_files import write_data_file
 from loggos.client.tables.file_io import TableFileIO
 from loggos.client.tables.pointers import Pointer, Pointers, TableError, path_of
@@ -42,7 +42,9 @@ KEEP_PROPERTY: Final = "history.expire.max-snapshot-age-ms"
 OLD_METADATA_KEPT: Final = 20  # a reader opens the metadata file right after it has read the pointer
 _NUMBERED: Final = re.compile(r"s([0-9]+)-[0-9a-f]{32}\..+")
 # The sink's clock selects the partition. The records' own timestamps could spread one commit over thousands of days.
-_BY_DAY: Final = PartitionSpec(PartitionField(RECORD_SCHEMA.find_field("_copied").field_id, 1000, DayTransform(), "_copied_day"))
+_BY_DAY: Final = PartitionSpec(
+    PartitionField(RECORD_SCHEMA.find_field("_copied").field_id, 1000, DayTransform(), PARTITION_FIELD)
+)
 
 
 class Version(NamedTuple):
