@@ -161,14 +161,16 @@ def test_a_member_is_drained_and_removed_and_then_the_quorum_is_lost(browser):
             for node, action in ((3, "drain"), (2, "cancel-drain"), (3, "remove-member")):
                 tab.visit("/members/show", id=node)
                 assert tab.act(action).startswith("denied")
-        assert draining() == [2]
+        wait_for(lambda: draining() == [2])  # the node that answers may lag behind the one that took a change
         with signed_in(browser, url, api.profile) as tab:
             expect(tab.visit("/members", search="Node 2").locator("tbody tr")).to_have_count(1)
             expect(tab.main).to_contain_text("3 of 3")
             tab.visit("/members/show", id=2)
-            assert (tab.act("cancel-drain"), draining()) == ("done", [])
+            assert tab.act("cancel-drain") == "done"
+            wait_for(lambda: draining() == [])
             tab.visit("/members/show", id=3)
-            assert (tab.act("drain", reduce_replication=True), draining()) == ("done", [3])
+            assert tab.act("drain", reduce_replication=True) == "done"
+            wait_for(lambda: draining() == [3])
             wait_for(lambda: api.call("members/progress", node=3, joined=0)["can_remove"])
             assert tab.act("remove-member", reduce_replication=True) == "done"
             wait_for(lambda: len(api.call("members/list")) == 2)

@@ -124,7 +124,7 @@ def test_unusual_records_are_shown_safely(tab, kafka, settings):
 def test_only_committed_records_are_followed(tab, kafka, settings):
     kafka_admin.create(kafka, "payments", 1, 1, {})
     tab.visit("/topics/records", name="payments", follow="yes")
-    producer = Producer({**settings, "transactional.id": "payer"})
+    producer = Producer({**settings, "transactional.id": "payer", "transaction.timeout.ms": 900_000})  # one stays open
     producer.init_transactions(60)
     for n, end in enumerate([producer.commit_transaction, producer.abort_transaction, producer.commit_transaction, None]):
         producer.begin_transaction()

@@ -29,11 +29,15 @@ def frame(content: str = "", title: str = "") -> Response:
 def show_page(page: Page, request: Request, is_framed: bool) -> Response:
     """Return a page, or one that explains why it cannot be shown."""
     try:
-        view = page(request)
+        return _respond(page(request), request, is_framed)  # a template may read parameters too
     except EXPECTED_ERRORS as error:
         failure = classify(error)
         refresh_s = REFRESH_S if failure is Failure.UNAVAILABLE else 0
         view = View("templates/failure.html", failure.value, {"failure": failure, "reason": describe(error)}, refresh_s)
+        return _respond(view, request, is_framed)
+
+
+def _respond(view: View | Download, request: Request, is_framed: bool) -> Response:
     if isinstance(view, Download):
         headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(view.name, safe='')}"}
         return StreamingResponse(view.chunks, headers=headers, media_type="application/octet-stream")

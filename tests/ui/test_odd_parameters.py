@@ -1,0 +1,86 @@
+"""No page and no action fails with an internal error, whichever of its parameters is missing, empty, huge or odd."""
+
+import httpx
+import pytest
+
+from loggos.ui.areas import load_areas
+from loggos.ui.request import link
+from tests.fleet.running import running_fleet, service
+from tests.tables.kit import copy_numbers
+from tests.ui.browser import MARKUP
+from tests.ui.test_jobs import coordinating
+
+pytestmark = [pytest.mark.process, pytest.mark.full]
+NUMBERS = ["0", "-1", str(2**31), str(2**63 - 1), "9" * 19, "9" * 5_000, "²", "0." + "9" * 19, "0001-01-01T00:00+23:00"]
+TEXTS = ["", " ", "..", "/", "/a\0\n", "/%ff😀[{", "x" * 40_000, "/x" * 300, MARKUP]
+# Addresses that work. An empty parameter is one that the page may also have.
+PAGES = """
+    /?nodes&services&range /capacity?range /nodes /nodes/show?id=1&range /sql?query&since
+    /services /services/show?name=a&runs&range /services/logs?name=a&cursor&task&run&stream
+    /services/revisions?name=a /services/events?name=a
+    /tasks /tasks/show?name=a /tasks/logs?name=a /tasks/revisions?name=a /tasks/events?name=a
+    /topics?state /topics/show?name=a&partition /topics/settings?name=a /topics/groups?name=a /topics/acls?name=a
+    /topics/records?name=a&partition=0&offset&time&before&after&order&follow /topics/records?name=a&follow=yes&after&offset
+    /topics/download?name=a&partition=0&offset=0&part /groups /groups/show?name=a&members /tables /tables/show?name=a&view
+    /files?path=/&after&view /files?path=/a&view=details&first /files/download?path=/a /storage /storage/files
+    /jobs /jobs/show?id=a&attempts /znodes?path=/a&format /locks /locks/show?path=/a /sessions /sessions/show?id={session}
+    /members /members/show?id=1 /users /users/show?name=a /users/roles /users/grants /backups
+"""
+FIELDS = {"name": "a", "id": "a", "job": "a", "topic": "a", "path": "/a", "setting": "retention.ms", "node": "9"}
+ACTIONS = {name: action for area in load_areas().values() for name, action in area.actions.items()}
+
+
+@pytest.fixture(scope="module")
+def live():
+    with running_fleet(1) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def client(live):
+    """A client of a cluster that has one of everything, named "a"."""
+    live.apply(service("a", "sleep", "900"))
+    for command in ("topic create a", "topic send a --value 1", "group reset a --topic a --to earliest"):
+        live.cli(*command.split())
+    with live.cluster.connect() as connected, coordinating(live, "a"):
+        connected.fs.pipe_file("/a", b"1")
+        connected.kazoo.Lock("/a").acquire()
+        copy_numbers(connected, "a", 1)
+        yield connected
+
+
+@pytest.fixture(scope="module")
+def http(console, client):
+    headers = {"Loggos-Token": "none", "Connection": "close"}  # the server closes a connection after an internal error
+    with httpx.Client(base_url=console, headers=headers, trust_env=False, timeout=90) as opened:
+        yield opened
+
+
+def failures(send, usual):
+    """Change one parameter at a time, and return the changes for which `send` gets neither a page nor an explanation."""
+    found = []
+    for name in usual:
+        others = {key: value for key, value in usual.items() if key != name}
+        for change in ({}, *({name: value} for value in NUMBERS + TEXTS)):
+            if (status := send(others | change).status_code) != 200:
+                found.append((status, name, str(change)[:50]))
+    return found
+
+
+def test_every_page_is_listed():
+    assert {httpx.URL(each).path for each in PAGES.split()} == {path for area in load_areas().values() for path in area.pages}
+
+
+@pytest.mark.parametrize("address", PAGES.split())
+def test_a_page(http, client, address):
+    url = httpx.URL(address.format(session=hex(client.session_id)))
+    needs_users = url.path.startswith("/users")
+    assert ("data-failure" in http.get(url).raise_for_status().text) == needs_users
+    assert failures(lambda values: http.get(url.path, params=values), {"search": "", "page": "", **url.params}) == []
+
+
+@pytest.mark.parametrize("name", sorted(ACTIONS, key=lambda name: name.startswith(("delete", "remove", "rename", "stop"))))
+def test_an_action_and_its_dialog(http, name):
+    usual = {each.name: each.value or "1" * each.is_required for each in ACTIONS[name].form_fields(FIELDS)}
+    assert failures(lambda values: http.get(f"/actions/{name}", params=values), usual) == []
+    assert failures(lambda values: http.post(link(f"/actions/{name}", confirmed="yes"), data=values), usual) == []
