@@ -170,3 +170,11 @@ def test_a_failure_on_dask_is_drawn_and_counted(tab, live, client, tmp_path):
     main = tab.visit("/jobs/show", id="graph")
     expect(main.locator(".job-failure").first).to_contain_text("Record 2")
     expect(main.locator("rect[data-kind=failed]")).to_have_count(1)
+
+
+def test_a_grant_shows_the_list_to_a_user_who_was_denied(live, tab_of, tmp_path):
+    live.cli("user", "add", "latecomer", cwd=tmp_path)
+    tab = tab_of(tmp_path / "latecomer.profile")
+    expect(tab.visit("/jobs")).to_contain_text("loggos grant USER jobs --op read")
+    live.cli("grant", "latecomer", "jobs", "--op", "read")
+    wait_for(lambda: not tab.visit("/jobs").locator("[data-failure]").count(), "the list")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import OrderedDict
+from http import HTTPStatus
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -17,6 +18,7 @@ from kazoo.exceptions import NoAuthError, NoNodeError
 from kazoo.protocol.states import WatchedEvent
 from msgspec.structs import replace
 
+from loggos.client.admin_api import AdminError
 from loggos.jobs.ledger.cluster import ROOT
 from loggos.jobs.ledger.entries import JobClaimed, LedgerEntry, StatusChanged, TaskCommitted
 from loggos.jobs.ledger.ledger import decode_entry
@@ -29,7 +31,6 @@ SUMMARIES_PER_READ: Final = 300  # each takes three requests; the next refresh c
 LEDGERS_KEPT: Final = 10  # per user: those of the open pages
 ENTRIES_MAX: Final = 100_000  # of one job, which bounds the console's memory; a task takes two
 DENIED_FOR_S: Final = 3_600  # a job of another user is not requested again for this long, because each denial is audited
-LIST_DENIED_FOR_S: Final = 300  # the same for the list of jobs, which a grant may make readable
 _READS_IN_FLIGHT: Final = 100
 _ACTIVE: Final = ("running", "publishing")
 
@@ -89,7 +90,6 @@ class _SessionCache:
         self.summaries: dict[str, Summary | None] = {}
         self.watched: set[str] = set()
         self.denied_until_s: dict[str, float] = {}
-        self._list_denied_until_s = 0.0
         self.ledgers: OrderedDict[tuple[str, int], list[Event]] = OrderedDict()
 
     def on_change(self, event: WatchedEvent) -> None:
@@ -98,18 +98,6 @@ class _SessionCache:
             self.watched.clear()
         else:
             self.watched.discard(event.path.rpartition("/")[2])
-
-    def job_ids(self, kazoo: KazooClient) -> list[str]:
-        """Return the ids of all users' jobs, with the latest generated id first. Raises PermissionError."""
-        if time.monotonic() >= self._list_denied_until_s:
-            try:
-                return sorted(kazoo.get_children_async(ROOT).get(timeout=CALL_TIMEOUT_S), reverse=True)
-            except NoNodeError:
-                return []
-            except NoAuthError:
-                self._list_denied_until_s = time.monotonic() + LIST_DENIED_FOR_S
-        delay = f"this list notices it within {LIST_DENIED_FOR_S // 60} minutes"
-        raise PermissionError(f"to see jobs, you need `loggos grant USER coordination {ROOT}`; {delay}")
 
     def refresh(self, kazoo: KazooClient, job: str) -> Summary | None:
         """Read a job's summary, which is None if the job has no entries. Raises NoAuthError."""
@@ -129,11 +117,21 @@ class _SessionCache:
 _CACHES: Final[WeakKeyDictionary[KazooClient, _SessionCache]] = WeakKeyDictionary()
 
 
+def _job_ids(kazoo: KazooClient) -> list[str]:
+    """Return the ids of all users' jobs, with the latest generated id first."""
+    try:
+        return sorted(kazoo.get_children_async(ROOT).get(timeout=CALL_TIMEOUT_S), reverse=True)
+    except NoNodeError:
+        return []
+    except NoAuthError:  # The read cache keeps an error of this kind until the user's grants change.
+        raise AdminError("to see jobs, you need `loggos grant USER jobs --op read`", HTTPStatus.FORBIDDEN) from None
+
+
 def read_jobs(clients: Clients) -> JobList:
     """Return the user's jobs: the active ones first, and then the latest."""
     kazoo = clients.cluster.kazoo
     cache = _CACHES.setdefault(kazoo, _SessionCache())
-    ids = cache.job_ids(kazoo)
+    ids = _job_ids(kazoo)
     with cache.lock:
         now_s = time.monotonic()
         cache.denied_until_s = {job: until_s for job in ids if (until_s := cache.denied_until_s.get(job, 0)) > now_s}
