@@ -125,3 +125,18 @@ def test_the_benchmark(live):
     report = json.loads(live.cli("bench", "sql", "--percent", "1", "--repeats", "1", "--json").stdout)
     assert report["problems"] == []
     assert {"SQL", "table sink"} < report["cpu_us_per_record"].keys()
+
+
+@pytest.mark.parametrize(
+    "condition",
+    ["3 > $x", "$X < 3", "NOT 3 <= $x", "3 NOT BETWEEN 1 AND $x", "2 * $x = 5", "'2.5' <> $x", "3 > $x AND $x::TEXT = '2.50'"],
+)
+def test_a_fractional_parameter_keeps_its_value(sql, condition):
+    assert sql(f"SELECT {condition} AS holds", "--param", "x=2.50").split() == [b"holds", b"true"]
+
+
+@pytest.mark.parametrize(("use", "warns"), [("= $x", True), ("IN ($x)", True), ("= $x::REAL", False), ("> $x", False)])
+def test_a_fractional_parameter_that_may_be_rounded_is_reported(live, use, warns):
+    result = CliRunner().invoke(app, ["sql", f"SELECT 3 {use}", "--param", "x=2.5", "--cluster", live.hosts])
+    assert result.exit_code == 0
+    assert ("$x::DOUBLE" in result.stderr) == warns

@@ -94,7 +94,7 @@ def _read_statements(query: str | None, file: Path | None) -> str | None:
 
 
 def _parse_parameter(given: str) -> tuple[str, Any]:
-    """Return the name and the value of a --param. The value is text, which DuckDB converts as it would a string literal."""
+    """Return the name and the value of a --param. The value is text until a statement gives it a type."""
     name, equals, value = given.partition("=")
     if not equals or not re.fullmatch(r"\w+", name):
         raise ConfigError(f"--param {given!r} is not a parameter: write NAME=VALUE, and $NAME in the query")

@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
 
 from loggos.base.errors import ConfigError
 from loggos.cli.escaping import escape_controls
-from loggos.cli.exit_codes import Situation
+from loggos.cli.exit_codes import Situation, warn
 
 if TYPE_CHECKING:
     from loggos.client.sql.results import Result
@@ -52,11 +52,12 @@ def choose_output(name: str | None, path: str | None, *, as_json: bool, is_for_s
 
 def run_and_print(session: SqlSession, text: str, parameters: Mapping[str, Any], output: Output) -> None:
     """Run the statements in `text`. Tables on standard output show each one's result, and all other outputs the last one's."""
+    from loggos.client.sql.parameters import typed_parameters
     from loggos.client.sql.statements import split_statements
 
     statements = split_statements(text) if output == Output("table") else []
     for part in statements or [text]:
-        with session.run(part, parameters) as result:
+        with session.run(part, typed_parameters(part, parameters, warn)) as result:
             if output.path is not None:
                 _save(result, output, output.path)
             elif result is not None:
