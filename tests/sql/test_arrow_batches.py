@@ -3,9 +3,10 @@
 from contextlib import closing
 
 import pytest
+from confluent_kafka import Message
 from kafka import KafkaProducer
 
-from loggos.client.streams.arrow_batches import BATCH_BYTES, BatchReader, OffsetRange, OffsetsMissing
+from loggos.client.streams.arrow_batches import BATCH_BYTES, BatchReader, OffsetRange, OffsetsMissing, _BatchBuilder
 from loggos.client.streams.records import TopicError
 from tests.sql.records import TIMEOUT_S, delete_before, plain_read, write, write_history
 
@@ -56,3 +57,11 @@ def test_large_records_make_short_batches(servers):
     with BatchReader(servers, {}) as reader:
         sizes = [batch.nbytes for batch in reader.read("large", reader.ranges("large"))]
     assert max(sizes) < 4 * BATCH_BYTES < sum(sizes)
+
+
+def test_large_keys_fill_a_batch():
+    builder = _BatchBuilder(headers=False)
+    for offset in range(2):
+        assert not builder.is_full
+        builder.add([Message(partition=0, offset=offset, key=bytes(BATCH_BYTES // 2))])
+    assert builder.is_full

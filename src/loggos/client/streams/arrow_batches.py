@@ -31,7 +31,7 @@ from loggos.client.streams.records import TopicError
 from loggos.security.kafka_settings import SignInErrors
 
 BATCH_RECORDS: Final = 16_384  # at which a batch is closed; enough to hide the cost of a batch
-BATCH_BYTES: Final = 16 << 20  # likewise, for the values
+BATCH_BYTES: Final = 16 << 20  # likewise, for the keys and values
 # Python collects garbage after 700 new objects. With more messages than that alive, collecting took 30 % of a read's CPU.
 _CONSUME_RECORDS: Final = 256
 STALL_S: Final = 30.0  # without progress; several times as long as a change of partition leader
@@ -253,12 +253,12 @@ class _BatchBuilder:
         self.events: list[Any] = []
         self._schema = SCHEMA_WITH_HEADERS if headers else SCHEMA
         self._columns: dict[str, list[Any]] = {name: [] for name in self._schema.names}
-        self._value_bytes = 0
+        self._size_bytes = 0
 
     @property
     def is_full(self) -> bool:
         """Whether the batch has reached one of its limits."""
-        return len(self._columns["offset"]) >= BATCH_RECORDS or self._value_bytes >= BATCH_BYTES
+        return len(self._columns["offset"]) >= BATCH_RECORDS or self._size_bytes >= BATCH_BYTES
 
     def add(self, messages: list[Any]) -> bool:
         """Add messages, and return whether there were any."""
@@ -271,7 +271,8 @@ class _BatchBuilder:
         self._columns["time"] += map(itemgetter(1), map(Message.timestamp, records))
         if "headers" in self._columns:
             self._columns["headers"] += map(_headers_of, records)
-        self._value_bytes += sum(map(len, records))
+        if records:  # A message's length is its value's. One key stands for all, because measuring each would slow every read.
+            self._size_bytes += sum(map(len, records)) + len(records) * len(records[-1].key() or b"")
         return bool(messages)
 
     def build(self) -> pa.RecordBatch:
