@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import mean
 
 import pytest
+from pyiceberg.avro.file import AvroFile
 
 from loggos.client.tables.data_files import read_data_files
 from loggos.client.tables.file_io import TableFileIO
@@ -184,3 +185,13 @@ def test_files_and_work_are_bounded_after_1000_commits(client, name):
         assert client.fs.size(path_of(table["metadata_location"])) < 64 << 10
     assert mean(work[-3:]) < 1.2 * mean(work[1:4])
     assert column(client, name) == list(range(100_000))
+
+
+@pytest.mark.process
+def test_a_manifest_names_its_schema(client, name):
+    store = store_of(client, name)
+    Driven(store).rounds(1)
+    version = store.load()
+    (manifest,) = store.contents(version)
+    with AvroFile(store.io.new_input(manifest.manifest_path)) as file:
+        assert file.header.meta["schema-id"] == str(version.metadata.current_schema_id)

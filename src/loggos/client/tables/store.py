@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 from pyiceberg.exceptions import ValidationError
-from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile, read_manifest_list, write_manifest, write_manifest_list
+from pyiceberg.manifest import DataFile, ManifestEntry, ManifestFile, ManifestWriterV2, read_manifest_list, write_manifest_list
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.serializers import FromInputFile, ToOutputFile
@@ -52,6 +52,14 @@ class Version(NamedTuple):
 
     pointer: Pointer
     metadata: Any
+
+
+class _ManifestWriter(ManifestWriterV2):
+    """Adds `schema-id` to a manifest's header. Version 2 of the specification requires it, and pyiceberg omits it."""
+
+    @property
+    def _meta(self) -> dict[str, str]:
+        return {**super()._meta, "schema-id": str(self._schema.schema_id)}
 
 
 def sequence_number_of(path: str) -> int | None:
@@ -253,7 +261,7 @@ class Commit:
         entries = [entry for manifest in self._rewritten for entry in manifest.fetch_manifest_entry(self._store.io)]
         removed = {file.location for file in self._removed}
         output = self._store.io.new_output(self._new_location("metadata", "avro"))
-        with write_manifest(2, self._metadata.spec(), self._metadata.schema(), output, self._snapshot_id, "deflate") as writer:
+        with _ManifestWriter(self._metadata.spec(), self._metadata.schema(), output, self._snapshot_id, "deflate") as writer:
             for entry in entries:
                 if entry.data_file.file_path in removed:
                     writer.delete(entry)
