@@ -9,6 +9,7 @@ from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
 
 import loggos
 from loggos.client import SqlError, kafka_admin
+from loggos.client.sql.json_columns import JsonColumns
 from loggos.client.sql.topics import SAMPLE_RECORDS
 from loggos.client.tables.catalog import LoggosCatalog
 from loggos.client.tables.columns import parse_columns
@@ -205,3 +206,21 @@ def test_a_column_that_hides_a_field_is_reported(servers, session, warnings):
     assert not warnings
     session.table("SELECT sensor FROM topics.readings ORDER BY value DESC LIMIT 1")
     assert warnings == ["value in topics.readings is the record's value: the JSON field of that name is value_value"]
+
+
+def test_a_tables_json_column_that_is_used_as_text_is_reported(servers, client, session, warnings):
+    write(servers, "tagged", [{"tags": ["presale", "new"]}])
+    sink(client, "tagged")
+    query = "FROM tables.tagged; SELECT len(tags->>'$[*]') n, contains(tags->>'$[*]', 'sale') has FROM tables.tagged"
+    assert session.table(query).to_pylist() == [{"n": 2, "has": False}]
+    assert not warnings
+    session.table("SELECT len(tags) FROM tables.tagged")
+    assert warnings[0].startswith("tags in tables.tagged is JSON text")
+
+
+def test_objects_that_a_query_does_not_name_are_extracted_separately(servers, rows):
+    change = {"op": "u", "before": {"n": 1}, "after": {"n": 2}}
+    named, others = JsonColumns("changes", [change], (), {"select", "after"}).extractions
+    assert "/before/n" in others and "/before/n" not in named
+    write(servers, "changes", [change])
+    assert rows("SELECT COLUMNS('op|bef|aft') FROM topics.changes WHERE after.n = 2") == [tuple(change.values())]

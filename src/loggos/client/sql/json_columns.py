@@ -2,7 +2,8 @@
 
 A field has the type that most of its sampled values have. A value that does not fit becomes NULL and is reported through the SQL
 function MISFIT, so one odd record neither fails a query nor changes a sum unnoticed. DuckDB's `json_transform` would round 1.6 to
-2 in a column of integers. All fields are extracted by one call, so a record is not parsed once per column.
+2 in a column of integers. One call extracts many fields, so a record is not parsed once per column. The members of objects that
+the statement does not name have a second call, which DuckDB drops unless something like `*` needs it.
 """
 
 from __future__ import annotations
@@ -42,21 +43,27 @@ def objects_among(values: Iterable[Any]) -> list[dict[str, Any]]:
 class JsonColumns:
     """The columns for the fields of the sampled `objects` of `table`. A field with a `reserved` name gets the prefix `value_`.
 
-    `expressions` has the SQL of each column, by name. It refers to a column `fields`, which `extraction` computes from `value`.
+    `expressions` has the SQL of each column, by name. It refers to the columns that `extractions` compute from `value`.
+    `words` are those of the statement.
     """
 
-    def __init__(self, table: str, objects: Sequence[dict[str, Any]], reserved: Iterable[str]) -> None:
+    def __init__(self, table: str, objects: Sequence[dict[str, Any]], reserved: Iterable[str], words: Collection[str]) -> None:
         self._table = table
-        self._pointers: list[str] = []
+        self._words = words
+        self._seems_to_select_all = "select" not in words or ("*" in words and "count" not in words)  # affects only the speed
+        self._pointers: dict[str, list[str]] = defaultdict(list)  # by the column that they are extracted into
         self._field_count = 0
         self._hidden: dict[str, str] = {}  # the column of each field with a reserved name
         self._untyped: dict[tuple[str, ...], set[str]] = {}  # the keys of each object that stays JSON
         self.expressions = self._members("value", objects, (), set(reserved))
-        pointers = ", ".join(map(quote_text, self._pointers))
-        self.extraction = f"CASE WHEN json_valid(value) THEN json_extract_string(value, [{pointers}]) END" if pointers else "NULL"
+        self.extractions = [
+            f"CASE WHEN json_valid(value) THEN json_extract_string(value, [{', '.join(pointers)}]) END AS {column}"
+            for column, pointers in self._pointers.items()
+        ]
 
-    def warnings(self, words: Collection[str]) -> Iterator[str]:
-        """Yield a warning for each hidden or untyped field that a statement with these `words` seems to use."""
+    def warnings(self) -> Iterator[str]:
+        """Yield a warning for each hidden or untyped field that the statement seems to use."""
+        words = self._words
         for key, name in self._hidden.items():
             is_used_as_json = key == "value" and "->" in words
             if key in words and name.lower() not in words and not is_used_as_json:
@@ -85,8 +92,10 @@ class JsonColumns:
         self._field_count += 1
         if _ITEM in path:
             return f"json_extract_string(TRY_CAST({parent} AS JSON), {quote_text(_pointer(path[-1:]))})"
-        self._pointers.append(_pointer(path))
-        return f"fields[{len(self._pointers)}]"
+        is_expected = len(path) == 1 or path[0].lower() in self._words or self._seems_to_select_all
+        column = "fields" if is_expected else "other_fields"
+        self._pointers[column].append(quote_text(_pointer(path)))
+        return f"{column}[{len(self._pointers[column])}]"
 
     def _expression(self, text: str, values: list[Any], path: tuple[str, ...]) -> str:
         counts = Counter(float if type(value) is int else type(value) for value in values if value is not None)

@@ -71,8 +71,8 @@ class TopicSource:
 
     def view(self, source: str, warn: Callable[[str], None]) -> str:
         """Return the query that defines the table, given the name under which this object is registered."""
-        fields = JsonColumns(str(self._table), self._sample, (*_COLUMNS, *_COLUMNS_ON_REQUEST))
-        for warning in fields.warnings(self._words):
+        fields = JsonColumns(str(self._table), self._sample, (*_COLUMNS, *_COLUMNS_ON_REQUEST), self._words)
+        for warning in fields.warnings():
             warn(warning)
         columns = {name: quote_name(name) for name in _COLUMNS}
         if (self._sample and not self._is_mostly_text) or "->" in self._words:
@@ -85,7 +85,7 @@ class TopicSource:
         records = _LATEST.format(source=source) if self._table.schema == "latest" else source
         if self._since_ms is not None:  # Producers set the times, so an older record can follow the first recent one.
             records += f" WHERE epoch_ms(time) >= {self._since_ms}"
-        return f"SELECT {selected} FROM (SELECT *, {fields.extraction} AS fields FROM {records})"
+        return f"SELECT {selected} FROM (SELECT {', '.join(['*', *fields.extractions])} FROM {records})"
 
     def close(self) -> None:
         """Close the consumers of unfinished scans. Set `cancelled` first, or this waits for their next batches."""
