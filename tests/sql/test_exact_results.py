@@ -208,14 +208,45 @@ def test_a_column_that_hides_a_field_is_reported(servers, session, warnings):
     assert warnings == ["value in topics.readings is the record's value: the JSON field of that name is value_value"]
 
 
-def test_a_tables_json_column_that_is_used_as_text_is_reported(servers, client, session, warnings):
-    write(servers, "tagged", [{"tags": ["presale", "new"]}])
-    sink(client, "tagged")
-    query = "FROM tables.tagged; SELECT len(tags->>'$[*]') n, contains(tags->>'$[*]', 'sale') has FROM tables.tagged"
-    assert session.table(query).to_pylist() == [{"n": 2, "has": False}]
+def test_json_columns_mean_the_same_in_a_table_as_in_its_topic(servers, client, session, warnings):
+    write(servers, "tagged", [{"fields": 1}, b"malformed"])
+    sink(client, "tagged", "fields int, word json, never json")
+    for n in (9, 10):
+        write(servers, "tagged", [{"tags": ["presale", "new"], "Geo": {"city": "Rome", "n": n}, "a.b": [{"n": n}], "word": "hi"}])
+        sink(client, "tagged", 'tags json, Geo json, "a.b" json')
+    query = """SELECT len(tags), tags[1], 'sale' IN tags, geo.city, geo->>'city', word, max(geo.n), max("a.b"[1].n)
+        FROM {}.tagged WHERE fields IS NULL AND tags IS NOT NULL GROUP BY ALL"""
+    for schema in ("topics", "tables"):
+        (row,) = session.table(query.format(schema)).to_pylist()
+        assert list(row.values()) == [2, "presale", False, "Rome", "Rome", "hi", 10, 10]
+    assert session.table("FROM tables.tagged")["never"].null_count == 4
     assert not warnings
-    session.table("SELECT len(tags) FROM tables.tagged")
-    assert warnings[0].startswith("tags in tables.tagged is JSON text")
+
+
+def test_json_columns_are_sampled_at_both_ends_and_past_nulls(servers, client, rows):
+    many = SAMPLE_RECORDS + 1
+    write(servers, "evolved", [{"geo": {"old": 1}}] * many + [{"rare": [9, 10]}] + [{"geo": {"new": 2}}] * many)
+    sink(client, "evolved")
+    assert rows("SELECT max(geo.old), max(geo.new), max(len(rare)) FROM tables.evolved") == [(1, 2, 2)]
+
+
+def test_json_columns_keep_their_stored_text_on_request(servers, client, session, warnings):
+    write(servers, "stored", [b'{"l": [1, 2, "n/a"], "raw_l": 7}'])
+    sink(client, "stored")
+    assert "raw_raw_l" not in session.table("FROM tables.stored").column_names
+    assert warnings == ["l[] in tables.stored is NULL where it is not an integer: raw_raw_l has every value as text"]
+    (row,) = session.table("SELECT l, raw_l, raw_raw_l FROM tables.stored").to_pylist()
+    assert list(row.values()) == [[1, 2, None], 7, '[1, 2, "n/a"]']
+
+
+def test_json_columns_report_members_that_are_not_in_the_sample(servers, client, session, warnings):
+    usual = [{"geo": {"city": "Rome"}}] * (SAMPLE_RECORDS + 1)
+    write(servers, "zips", [*usual, {"geo": {"zip": "00100"}}, *usual])
+    sink(client, "zips")
+    assert session.table("SELECT max(raw_geo->>'zip') zip FROM tables.zips").to_pylist() == [{"zip": "00100"}]
+    assert not warnings
+    session.table("SELECT max(geo->>'zip') FROM topics.zips; FROM tables.zips")
+    assert [warning.partition(" lacks ")[0] for warning in warnings] == ["geo in topics.zips", "geo in tables.zips"]
 
 
 def test_objects_that_a_query_does_not_name_are_extracted_separately(servers, rows):

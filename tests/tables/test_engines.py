@@ -127,7 +127,7 @@ def site(request, tmp_path_factory):
                 loggos("client-config", kind, "--directory", str(folder), "--profile", profile)
             words |= {"USER": "alice", "SECRET": load_profile(profile).secret, "DIR": str(folder)}
             variables |= {"LOGGOS_PROFILE": profile, "HADOOP_TOKEN_FILE_LOCATION": str(folder / "loggos.token")}
-        rows = comparable(client.sql("SELECT * FROM tables.orders").to_pylist())
+        rows = comparable(client.sql("SELECT * EXCLUDE raw_tags REPLACE (raw_tags AS tags) FROM tables.orders").to_pylist())
         yield SimpleNamespace(is_secured=request.param, table=table, rows=rows, words=words, variables=variables)
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -51,15 +51,20 @@ class JsonColumns:
         self._table = table
         self._words = words
         self._seems_to_select_all = "select" not in words or ("*" in words and "count" not in words)  # affects only the speed
-        self._pointers: dict[str, list[str]] = defaultdict(list)  # by the column that they are extracted into
+        self._pointers: dict[tuple[str, str], list[str]] = defaultdict(list)  # by the columns to extract from and into
         self._field_count = 0
         self._hidden: dict[str, str] = {}  # the column of each field with a reserved name
         self._untyped: dict[tuple[str, ...], set[str]] = {}  # the keys of each object that stays JSON
         self.expressions = self._members("value", objects, (), set(reserved))
         self.extractions = [
-            f"CASE WHEN json_valid(value) THEN json_extract_string(value, [{', '.join(pointers)}]) END AS {column}"
-            for column, pointers in self._pointers.items()
+            f"CASE WHEN json_valid({source}) THEN json_extract_string({source}, [{', '.join(pointers)}]) END AS {column}"
+            for (source, column), pointers in self._pointers.items()
         ]
+
+    def query(self, columns: Mapping[str, str], rows: str) -> str:
+        """Return the query that selects `columns`, which may include `expressions`, from `rows`."""
+        selected = ", ".join(f"{expression} AS {quote_name(name)}" for name, expression in columns.items())
+        return f"SELECT {selected} FROM (SELECT {', '.join(['*', *self.extractions])} FROM {rows})"
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning for each hidden or untyped field that the statement seems to use."""
@@ -92,10 +97,24 @@ class JsonColumns:
         self._field_count += 1
         if _ITEM in path:
             return f"json_extract_string(TRY_CAST({parent} AS JSON), {quote_text(_pointer(path[-1:]))})"
+        source, column, pointer = self._locate(path)
+        pointers = self._pointers[source, column]
+        pointers.append(quote_text(pointer))
+        return f"{column}[{len(pointers)}]"
+
+    def _locate(self, path: tuple[str, ...]) -> tuple[str, str, str]:
+        """Return the column that holds a field, the column to extract it into, and its JSON pointer."""
         is_expected = len(path) == 1 or path[0].lower() in self._words or self._seems_to_select_all
-        column = "fields" if is_expected else "other_fields"
-        self._pointers[column].append(quote_text(_pointer(path)))
-        return f"{column}[{len(self._pointers[column])}]"
+        return "value", "fields" if is_expected else "other_fields", _pointer(path)
+
+    def _original(self, path: tuple[str, ...]) -> str:
+        """Return the SQL with which a user reads a field as text."""
+        is_plain = len(path) == 1 and path[0].isidentifier()
+        return f"value->>{quote_text(path[0] if is_plain else _pointer(path))}"
+
+    def _checks_members(self) -> bool:
+        """Return whether to parse objects again, to report members that their structs lack. `->>` takes those for NULL."""
+        return any(word == "->" or "json" in word.split("_") for word in self._words)
 
     def _expression(self, text: str, values: list[Any], path: tuple[str, ...]) -> str:
         counts = Counter(float if type(value) is int else type(value) for value in values if value is not None)
@@ -121,7 +140,13 @@ class JsonColumns:
         is_within_limits = len(path) <= STRUCT_DEPTH_MAX and self._field_count < FIELDS_MAX
         if is_record and is_within_limits and (members := self._members(text, objects, path, set())):
             packed = ", ".join(f"{quote_name(name)} := {expression}" for name, expression in members.items())
-            return f"CASE WHEN starts_with({text}, '{{') THEN struct_pack({packed}) {self._misfit(text, path, 'an object')} END"
+            is_object = f"starts_with({text}, '{{')"
+            if self._checks_members():
+                known = ", ".join(quote_text(key) for key in sorted(keys) if key and key.isprintable())
+                is_complete = f"list_has_all([{known}], json_keys(TRY_CAST({text} AS JSON)))"
+                report = self._report(text, path, "lacks the fields that are not in the sample")
+                is_object = f"CASE WHEN {is_object} THEN if({is_complete}, true, {report}) END"
+            return f"CASE WHEN {is_object} THEN struct_pack({packed}) {self._misfit(text, path, 'an object')} END"
         self._untyped[path] = keys
         return as_json(text)
 
@@ -151,10 +176,32 @@ class JsonColumns:
     def _report(self, text: str, path: tuple[str, ...], problem: str) -> str:
         """Return SQL that warns about a field, and is true."""
         outer = path[: path.index(_ITEM)] if _ITEM in path else path
-        is_plain = len(outer) == 1 and outer[0].isidentifier()
-        original = f"value->>{quote_text(outer[0] if is_plain else _pointer(outer))}"
-        warning = f"{_dotted(path)} in {self._table} {problem}: {original} has every value as text"
+        warning = f"{_dotted(path)} in {self._table} {problem}: {self._original(outer)} has every value as text"
         return f"{MISFIT}({quote_text(warning)}, {text})"
+
+
+class StoredJsonColumns(JsonColumns):
+    """The typed columns for fields that are each stored as JSON text in a column of their name, as in an Iceberg table.
+
+    `raw_names` has the name under which a user reads each column's text.
+    """
+
+    def __init__(
+        self, table: str, objects: Sequence[dict[str, Any]], raw_names: Mapping[str, str], words: Collection[str]
+    ) -> None:
+        self._raw_names = raw_names
+        super().__init__(table, objects, (), words)
+
+    def _locate(self, path: tuple[str, ...]) -> tuple[str, str, str]:
+        return quote_name(path[0]), quote_name(f"loggos_fields_{path[0]}"), _pointer(path[1:])
+
+    def _original(self, path: tuple[str, ...]) -> str:
+        name = self._raw_names[path[0]]
+        column = name if name.isidentifier() else quote_name(name)
+        return f"{column}->>{quote_text(_pointer(path[1:]))}" if path[1:] else column
+
+    def _checks_members(self) -> bool:
+        return True  # Unlike a topic's `value`, the text is not part of `*`, so an export would lose those members unnoticed.
 
 
 def _column_names(keys: list[str], taken: set[str]) -> dict[str, str]:

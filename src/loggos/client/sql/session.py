@@ -25,7 +25,7 @@ from loggos.client.sql.sources import Sources
 from loggos.client.sql.statements import TableName, quote_name, rewrite, split_statements, words_of
 from loggos.client.sql.system import SYSTEM_TABLES, Request, read_system_table
 from loggos.client.sql.table_names import list_tables
-from loggos.client.sql.tables import json_warnings, table_view
+from loggos.client.sql.tables import table_view
 from loggos.client.sql.topics import TopicSource
 from loggos.client.streams.arrow_batches import UnknownTopic
 from loggos.client.tables.pointers import TableNotFound
@@ -225,9 +225,7 @@ class SqlSession:
         source = f"{self._schemas[table]}_source"
         try:
             if table.schema == "tables":
-                rows, view = table_view(self._sources, table.name, source)
-                for warning in json_warnings(table, rows.schema, words):
-                    self._note(warning)
+                rows, view = table_view(self._sources, table, source, words, self._note, self._cancelled)
                 if since_ms is not None:
                     self._note(f"since does not narrow {table}: filter it with WHERE, such as on _time")
             elif table.schema == "system":

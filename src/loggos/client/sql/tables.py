@@ -3,26 +3,54 @@
 from __future__ import annotations
 
 import glob
-from collections.abc import Collection, Iterator
+import threading
+from collections.abc import Callable, Collection
 from importlib.util import find_spec
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from loggos.client.errors import SqlError
+from loggos.client.sql.json_columns import StoredJsonColumns
 from loggos.client.sql.sources import Sources
 from loggos.client.sql.statements import TableName, quote_name, quote_text
 from loggos.client.tables.summary import JSON_DOC
 
+if TYPE_CHECKING:
+    from loggos.client.tables.snapshots import TableSnapshot
 
-def table_view(sources: Sources, name: str, source: str) -> tuple[Any, str]:
+
+def table_view(
+    sources: Sources,
+    table: TableName,
+    source: str,
+    words: Collection[str],
+    warn: Callable[[str], None],
+    cancelled: threading.Event,
+) -> tuple[Any, str]:
     """Return an empty Arrow table, to be registered as `source`, and the query that defines the table. Raises TableNotFound.
 
-    The empty table supplies the columns that no file has yet.
+    The empty table supplies the columns that no file has yet. `words` are those of the statement.
     """
     if find_spec("pyiceberg") is None:
         raise SqlError("tables need pyiceberg: pip install 'loggos[sql]'")
+    from loggos.client.sql.table_samples import sample_table
     from loggos.client.tables.snapshots import read_snapshot  # Importing pyiceberg takes longer than most queries.
 
-    snapshot = read_snapshot(sources.client(), name)
+    snapshot = read_snapshot(sources.client(), table.name)
+    empty, rows = _stored_rows(snapshot, source)
+    raw_names = _raw_names(snapshot.schema)
+    if not raw_names:
+        return empty, rows
+    sample = sample_table(sources.files(), snapshot, list(raw_names), cancelled)
+    fields = StoredJsonColumns(str(table), sample, raw_names, words)
+    for warning in fields.warnings():
+        warn(warning)
+    columns = {name: quote_name(name) for name in snapshot.schema.names} | fields.expressions
+    columns |= {raw: quote_name(name) for name, raw in raw_names.items() if raw.lower() in words}
+    return empty, fields.query(columns, f"({rows})")
+
+
+def _stored_rows(snapshot: TableSnapshot, source: str) -> tuple[Any, str]:
+    """Return the empty table, and the query for the columns as they are stored."""
     rows = f"FROM {source}"
     if snapshot.files:
         urls = ", ".join(quote_text(f"loggos://{glob.escape(file.path)}") for file in snapshot.files)
@@ -35,13 +63,15 @@ def table_view(sources: Sources, name: str, source: str) -> tuple[Any, str]:
     return schema.empty_table(), f"SELECT {', '.join(columns.values())} FROM ({rows})"
 
 
-def json_warnings(table: TableName, schema: Any, words: Collection[str]) -> Iterator[str]:
-    """Yield a warning for each `json` column of an Arrow schema that a statement with these `words` seems to use as text."""
-    if any(word in ("->", "json", "from_json") or word.startswith("json_") for word in words):
-        return
+def _raw_names(schema: Any) -> dict[str, str]:
+    """Return an unused name for the text of each `json` column of an Arrow schema."""
+    taken = {name.lower() for name in schema.names}
+    names = {}
     for field in schema:
-        if field.name.lower() in words and (field.metadata or {}).get(b"doc") == JSON_DOC.encode():
-            yield (
-                f"{field.name} in {table} is JSON text, so len, IN and [1] apply to its characters: "
-                "read a list with ->>'$[*]', and a field with ->>'name'"
-            )
+        if (field.metadata or {}).get(b"doc") == JSON_DOC.encode():
+            name = field.name
+            while name.lower() in taken:
+                name = f"raw_{name}"
+            taken.add(name.lower())
+            names[field.name] = name
+    return names

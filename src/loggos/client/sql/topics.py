@@ -81,11 +81,10 @@ class TopicSource:
                 warn(f"value in {self._table} has its text in quotes, because the query uses -> or ->>: value->>'$' has none")
         columns |= {name: name for name in _COLUMNS_ON_REQUEST if name in self._words}
         columns |= fields.expressions
-        selected = ", ".join(f"{expression} AS {quote_name(name)}" for name, expression in columns.items())
         records = _LATEST.format(source=source) if self._table.schema == "latest" else source
         if self._since_ms is not None:  # Producers set the times, so an older record can follow the first recent one.
             records += f" WHERE epoch_ms(time) >= {self._since_ms}"
-        return f"SELECT {selected} FROM (SELECT {', '.join(['*', *fields.extractions])} FROM {records})"
+        return fields.query(columns, records)
 
     def close(self) -> None:
         """Close the consumers of unfinished scans. Set `cancelled` first, or this waits for their next batches."""
