@@ -19,7 +19,7 @@ class Careless:
         self.path = held.path
         self._held = held
 
-    def check(self) -> None:
+    async def _check_when_settled(self) -> None:
         return
 
     def _on_guard_failed(self) -> LockLost:

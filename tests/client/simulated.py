@@ -176,7 +176,7 @@ class LoopKeeper(LockWatchdog):
     async def _keep(self) -> None:
         while not self.session.closed:
             self._bell.clear()
-            next_s = self._check_due()
+            self._check_due()
             self._run_callbacks()
             while self._pending_removals and self.session.connected:
                 try:
@@ -184,6 +184,9 @@ class LoopKeeper(LockWatchdog):
                 except OutcomeUnknown:
                     continue
                 self._pending_removals.popleft()
+            if self._session_state() != self._state:
+                continue
+            next_s = self._monitored[0][0] if self._monitored else None
             try:
                 await self._bell.wait(None if next_s is None else max(next_s, now_s() + 0.001))  # virtual time moves only so
             except Exception:
@@ -191,13 +194,13 @@ class LoopKeeper(LockWatchdog):
                     raise
 
 
-def make_ground(servers: str, timeout_s: float, ports: Environment) -> RecipeContext:
+def make_ground(servers: str, timeout_s: float, ports: Environment, grace_s: float = 0.0) -> RecipeContext:
     """What the recipes stand on, in the simulated host whose task calls."""
     loop = asyncio.get_running_loop()
     logger = SessionLogger("simulated")
     client = KazooClient(servers, timeout_s, handler=LoopHandler(loop), logger=logger)
     client._connection = LoopConnection(client, ports)
-    session = ClientSession(client, timeout_s, timeout_s, logger)
+    session = ClientSession(client, timeout_s, timeout_s, logger, grace_s=grace_s)
     session.has_containers = True
     client.start_async()
     steps = AsyncDriver(session, loop)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         ConfigError,
         ConnectError,
         LockError,
+        LockInJeopardy,
         LockLost,
         LockRefused,
         LockTimeout,
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     )
     from loggos.client.locking.guarded import AsyncGuardedTransaction, GuardedTransaction
     from loggos.client.locking.held import AsyncHeld, Held
+    from loggos.client.locking.jeopardy import LockState
     from loggos.client.recipes.barrier import AsyncBarrier, Barrier
     from loggos.client.recipes.counter import AsyncCounter, Counter
     from loggos.client.recipes.double_barrier import AsyncDoubleBarrier, DoubleBarrier
@@ -97,8 +99,10 @@ __all__ = [
     "Lease",
     "Lock",
     "LockError",
+    "LockInJeopardy",
     "LockLost",
     "LockRefused",
+    "LockState",
     "LockTimeout",
     "LoggosError",
     "Member",
@@ -129,7 +133,7 @@ _MODULES = (
     "errors", "cluster", "async_cluster", "distributed_lock", "locking.guarded", "locking.held", "recipes.barrier",
     "recipes.counter", "recipes.double_barrier", "recipes.election", "recipes.lease", "recipes.lock", "recipes.queue",
     "recipes.queue_item", "recipes.reentrant_lock", "recipes.semaphore", "streams.records", "watches.config",
-    "watches.config_schema", "watches.members",
+    "watches.config_schema", "watches.members", "locking.jeopardy",
 )  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept any name

@@ -31,6 +31,7 @@ from loggos.client.connection.session import ClientSession
 from loggos.client.files.credentials import ProfileArgument
 from loggos.client.locking.context import RecipeContext
 from loggos.client.locking.node_names import READ_NAMINGS, WRITE_NAMINGS
+from loggos.client.locking.sequencer import LockMode, check_sequencer
 from loggos.client.recipes.barrier import AsyncBarrier
 from loggos.client.recipes.counter import AsyncCounter
 from loggos.client.recipes.double_barrier import AsyncDoubleBarrier
@@ -61,6 +62,7 @@ def connect_async(
     timeout: float = 10.0,
     connect_timeout: float = 15.0,
     operation_timeout: float | None = None,
+    grace: float | None = None,
     auth: Sequence[tuple[str, str]] = (),
     identifier: str | None = None,
     kafka: str = "",
@@ -74,7 +76,7 @@ def connect_async(
     Use `async with loggos.connect_async(hosts) as cluster:`, or `cluster = await loggos.connect_async(hosts)` followed later by
     `await cluster.close()`.
     """
-    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile)
+    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile, grace)
     return AwaitableContext(_open(session, connect_timeout, identifier or default_identifier(), kafka, webhdfs, kafka_settings))
 
 
@@ -176,6 +178,10 @@ class AsyncCluster(BaseCluster):
     ) -> AsyncSemaphore:
         """Return an `AsyncSemaphore` for up to `leases` holders at once. The arguments are those of `Cluster.semaphore`."""
         return AsyncSemaphore(self._context, checked_path(path), self._contender_data(identifier), leases, timeout, names)
+
+    async def check_sequencer(self, sequencer: str, *, path: str | None = None, mode: LockMode | None = None) -> bool:
+        """Return whether `sequencer` names a current holder of its lock, as `Cluster.check_sequencer` does."""
+        return await check_sequencer(self._context.driver, sequencer, path, mode)
 
     def barrier(self, path: str) -> AsyncBarrier:
         """Return an `AsyncBarrier`, which blocks all waiters from its `create()` until its `remove()`."""

@@ -21,14 +21,16 @@ from loggos.base.limits import IDENTIFIER_BYTES_MAX
 from loggos.base.task_identity import task_auth, task_cluster
 from loggos.client.base_cluster import BaseCluster
 from loggos.client.connection.background import BackgroundTasks
-from loggos.client.connection.driver import ThreadDriver
+from loggos.client.connection.driver import ThreadDriver, run_sync
 from loggos.client.connection.failover import FailoverHandler
 from loggos.client.connection.outage_log import SessionLogger
-from loggos.client.connection.server_errors import check_path_characters
+from loggos.client.connection.server_errors import checked_path as checked_path
 from loggos.client.connection.session import ClientSession
 from loggos.client.files.credentials import ProfileArgument, ProfileFile, choose_profile
 from loggos.client.locking.context import RecipeContext
+from loggos.client.locking.jeopardy import parse_grace
 from loggos.client.locking.node_names import EXCLUSIVE_NAMINGS, READ_NAMINGS, WRITE_NAMINGS, NodeNaming
+from loggos.client.locking.sequencer import LockMode, check_sequencer
 from loggos.client.recipes.barrier import Barrier
 from loggos.client.recipes.counter import Counter
 from loggos.client.recipes.double_barrier import DoubleBarrier
@@ -72,6 +74,7 @@ def connect(
     timeout: float = 10.0,
     connect_timeout: float = 15.0,
     operation_timeout: float | None = None,
+    grace: float | None = None,
     auth: Sequence[tuple[str, str]] = (),
     identifier: str | None = None,
     kafka: str = "",
@@ -87,6 +90,8 @@ def connect(
     - `timeout`: the session timeout to request. If this process dies, its locks are released after this time.
     - `connect_timeout`: how long to wait for the first connection.
     - `operation_timeout`: how long to wait for the reply to one request. The default is `timeout`.
+    - `grace`: how long a lock that no server confirms stays in jeopardy before it is lost. Locks survive a shorter outage of the
+      whole cluster. By default there is no jeopardy, and such a lock is lost after two thirds of the session timeout.
     - `auth`: (scheme, credential) pairs, such as ("digest", "user:password").
     - `identifier`: the name that other clients see as the holder of a lock. The default is "host:pid".
     - `kafka`: the bootstrap servers for topics. By default they are discovered from the Loggos cluster.
@@ -100,7 +105,7 @@ def connect(
     Raises `ConnectError` if no server responds within `connect_timeout`, or the cluster does not admit the client. Raises
     `ClientError` if an argument is invalid.
     """
-    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile)
+    session = make_session(hosts, timeout, operation_timeout, auth, kazoo_options, profile, grace)
     session.start(connect_timeout)
     warn_if_chroot_missing(session.client)
     return Cluster(session, identifier or default_identifier(), kafka, webhdfs, kafka_settings)
@@ -113,8 +118,10 @@ def make_session(
     auth: Sequence[tuple[str, str]],
     kazoo_options: dict[str, Any],
     profile: ProfileArgument = False,
+    grace: float | None = None,
 ) -> ClientSession:
     """Create a ZooKeeper client session that is not connected yet. The arguments are those of `connect`."""
+    grace_s = parse_grace(grace)
     source = choose_profile(profile)
     chosen = source.profile if isinstance(source, ProfileFile) else source
     digests = [credential for scheme, credential in auth if scheme == "digest"] if kazoo_options.get("use_ssl") else []
@@ -146,7 +153,7 @@ def make_session(
         raise ClientError(f"connect() and KazooClient do not accept one of these options: {options}: {error}") from error
     except ValueError as error:
         raise ClientError(f"cannot connect to {hosts!r}: {error}; {_ADDRESS_HINT}") from error
-    return ClientSession(client, timeout, operation_timeout or timeout, logger, chosen, source or False, digests)
+    return ClientSession(client, timeout, operation_timeout or timeout, logger, chosen, source or False, digests, grace_s)
 
 
 def normalize_hosts(hosts: str | Iterable[str]) -> str:
@@ -279,6 +286,18 @@ class Cluster(BaseCluster):
         below 1.
         """
         return Semaphore(self._context, checked_path(path), self._contender_data(identifier), leases, timeout, names)
+
+    def check_sequencer(self, sequencer: str, *, path: str | None = None, mode: LockMode | None = None) -> bool:
+        """Return whether `sequencer`, the `Held.sequencer` of any client of this cluster, names a current holder of its lock.
+
+        The check is linearizable and ignores this connection's chroot. A text that is not a sequencer returns False.
+
+        - `path`: accept only the lock at this path, which includes the holder's chroot.
+        - `mode`: accept only an "exclusive" or only a "shared" holder.
+
+        Raises `ConnectError` if no quorum responds within the operation timeout, and `Refused` if the lock may not be read.
+        """
+        return run_sync(check_sequencer(self._context.driver, sequencer, path, mode))
 
     def barrier(self, path: str) -> Barrier:
         """Return a `Barrier`, which blocks all waiters from its `create()` until its `remove()`."""
@@ -431,12 +450,3 @@ def resolve_naming(names: str, known: Mapping[str, NodeNaming] = EXCLUSIVE_NAMIN
     if names not in known:
         raise ClientError(f"names={names!r} is not supported here: use one of {', '.join(map(repr, known))}")
     return known[names]
-
-
-def checked_path(path: str) -> str:
-    """Return `path` unchanged. Raises ClientError unless it is a valid absolute znode path other than the root."""
-    first, *parts = path.split("/") if isinstance(path, str) else ["not a string"]
-    if first or not parts or any(part in ("", ".", "..") for part in parts):
-        raise ClientError(f"invalid path {path!r}: use an absolute path without a trailing slash, such as /locks/report")
-    check_path_characters(path)
-    return path

@@ -18,6 +18,7 @@ from loggos.client.cluster import Cluster, DefaultHosts, connect
 from loggos.client.connection.ownership import Caller, current_caller, is_unowned
 from loggos.client.errors import LockError, LockTimeout, NotHeld, Unreachable
 from loggos.client.locking.held import Held
+from loggos.client.locking.jeopardy import LockState
 from loggos.client.timeouts import accepts_timeout_s, parse_acquire_timeout
 
 LOCALHOST = DefaultHosts("localhost:2181")
@@ -34,7 +35,7 @@ class DistributedLock:
       the connection.
     - `path`: the znode of the lock.
     - `timeout`: the session timeout in seconds. If this process dies, the lock is released after this time.
-    - `options`: passed on to `connect`.
+    - `options`: passed on to `connect`, for example `grace`.
 
     The lock is not reentrant, and only the thread that acquired it may release it. If it was acquired in a worker of a thread
     pool, or by a thread that has ended, any thread may release it. The object survives a fork and can be pickled: the other
@@ -82,6 +83,11 @@ class DistributedLock:
         return self.held.token
 
     @property
+    def sequencer(self) -> str:
+        """The string that `Cluster.check_sequencer` checks. Raises `NotHeld` if this thread has not acquired the lock."""
+        return self.held.sequencer
+
+    @property
     def held(self) -> Held:
         """The `Held` object of this thread's acquisition, which offers writes fenced by the lock and the `on_lost` callback.
 
@@ -91,7 +97,10 @@ class DistributedLock:
         return self._held_by_owner[self._owner()]
 
     def check(self) -> None:
-        """Raise `LockLost` unless the lock is certainly still held, or `NotHeld` if this thread has not acquired it."""
+        """Raise `LockLost` unless the lock is certainly still held, or `NotHeld` if this thread has not acquired it.
+
+        Blocks while the lock is in jeopardy.
+        """
         self.held.check()
 
     def close(self) -> None:
@@ -125,7 +134,7 @@ class DistributedLock:
 
     def _acquire(self, seconds: float | None) -> bool:
         caller = current_caller()
-        if seconds == 0 and self._held_by_owner.get(caller):
+        if seconds == 0 and _may_be_held(self._held_by_owner.get(caller)):
             return False
         self._check_not_held(caller, "this thread")
         try:
@@ -151,7 +160,7 @@ class DistributedLock:
         held = self._held_by_owner.get(caller)
         if held is None:
             return
-        if held:
+        if _may_be_held(held):
             raise LockError(f"{holder} already holds the lock at {self.path}, which is not reentrant: release it first")
         raise LockError(f"{holder} held the lock at {self.path} and lost it: call release(), then acquire it again")
 
@@ -196,6 +205,10 @@ class DistributedLock:
                     options.setdefault("connect_timeout", max(timeout, 1.0))
                 self._cluster = connect(self.hosts, timeout=self.timeout_s, **options)
             return self._cluster
+
+
+def _may_be_held(held: Held | None) -> bool:
+    return held is not None and held.state in (LockState.SAFE, LockState.JEOPARDY)
 
 
 _INSTANCES: weakref.WeakSet[DistributedLock] = weakref.WeakSet()

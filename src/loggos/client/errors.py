@@ -105,5 +105,12 @@ class LockLost(LockError):
     """The lock is lost, or can no longer be confirmed. Another client may hold it, so stop the work that it protects."""
 
 
+class LockInJeopardy(LockLost):
+    """The lock cannot be confirmed, but its grace period is not over. Pause the protected work until `wait_safe()` returns True.
+
+    It is raised only with `connect(grace=...)`. A caller that handles it like any other `LockLost` stays correct.
+    """
+
+
 class NotHeld(LockError, RuntimeError):
     """The caller does not hold the lock: it was released or never acquired. This is a `RuntimeError`, as in `threading`."""

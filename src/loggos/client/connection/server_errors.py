@@ -40,6 +40,15 @@ def check_path_characters(path: str) -> None:
         raise ClientError(f"invalid path {path!r}: the character {illegal[0]!r} is not allowed")
 
 
+def checked_path(path: str) -> str:
+    """Return `path` unchanged. Raises ClientError unless it is a valid absolute znode path other than the root."""
+    first, *parts = path.split("/") if isinstance(path, str) else ["not a string"]
+    if first or not parts or any(part in ("", ".", "..") for part in parts):
+        raise ClientError(f"invalid path {path!r}: use an absolute path without a trailing slash, such as /locks/report")
+    check_path_characters(path)
+    return path
+
+
 async def explain_lock_error(driver: Driver, path: str, error: KazooException) -> LockRefused:
     """Convert kazoo's `error` from creating or listing a lock's znodes under `path` into a LockRefused that names a fix."""
     if isinstance(error, LockRefused):

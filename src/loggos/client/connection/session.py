@@ -72,6 +72,7 @@ class ClientSession:
         profile: Profile | None = None,
         profile_source: Any = False,
         digests: Sequence[str] = (),
+        grace_s: float = 0.0,
     ) -> None:
         self.client = client
         self.digests = digests  # the "user:secret" of each digest auth, if kazoo's own TLS options are used
@@ -80,6 +81,7 @@ class ClientSession:
         # None if the user passed another handler, in which case hung servers are not detected.
         self._handler: FailoverHandler | None = client.handler if isinstance(client.handler, FailoverHandler) else None
         self.operation_timeout_s = operation_timeout_s
+        self.grace_s = grace_s  # the `grace` of `connect`, or 0
         self.changed = threading.Condition()
         self.epoch = 0  # the number of sessions that have ended
         self.disconnects = 0  # connection losses, whether or not the session survived them

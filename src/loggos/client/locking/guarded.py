@@ -34,8 +34,8 @@ class LockGuard(Protocol):
     def path(self) -> str:
         """The path of the lock's ephemeral znode."""
 
-    def check(self) -> None:
-        """Raise LockLost unless the lock is certainly still held."""
+    async def _check_when_settled(self) -> None:
+        """Wait while the lock is in jeopardy, then raise LockLost unless it is certainly still held."""
 
     def _on_guard_failed(self) -> LockLost: ...
 
@@ -81,7 +81,7 @@ class BaseGuardedTransaction:
 
     async def _commit(self) -> list[Any]:
         while True:
-            self._guard.check()
+            await self._guard._check_when_settled()
             sent_zxid = self._client.last_zxid
             try:
                 return self._results(await self._driver.call(self._request.commit_async))

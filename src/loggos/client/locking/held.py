@@ -10,6 +10,7 @@
 - Guarded writes do not depend on time. They check the lock node in the same multi, so any ZooKeeper server rejects a stale
   holder.
 - A lost lock stays lost, even if the connection returns in time.
+- With a grace period, an unconfirmed lock is first in jeopardy (jeopardy.py): it does not count as held, but may recover.
 
 Sources: Chubby, section 2.4 (sequencers); Kleppmann, "How to do distributed locking".
 """
@@ -17,8 +18,10 @@ Sources: Chubby, section 2.4 (sequencers); Kleppmann, "How to do distributed loc
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Any
@@ -26,17 +29,21 @@ from typing import Any
 from kazoo.exceptions import NoNodeError
 from kazoo.protocol.states import EventType
 
+from loggos.base.errors import ClientError
 from loggos.base.limits import FOREIGN_NODES_CHECKED_MAX
-from loggos.client.connection.driver import run_sync
-from loggos.client.connection.failover import inline_watcher
+from loggos.client.connection.driver import ChangeNotifier, run_sync
+from loggos.client.connection.failover import PROBE_SHARE, inline_watcher
 from loggos.client.connection.lock_heartbeat import CONFIRM_SHARE
-from loggos.client.errors import LockLost, NotHeld, OutcomeUnknown
+from loggos.client.errors import ConnectError, LockInJeopardy, LockLost, NotHeld, OutcomeUnknown
 from loggos.client.locking.context import RecipeContext
-from loggos.client.locking.guarded import GUARD_VERSION, AsyncGuardedTransaction, GuardedTransaction
-from loggos.client.locking.lock_node import LockNode
-from loggos.client.locking.node_names import ForeignNode, SuspectNode, incompatible_nodes, suspect_nodes
-from loggos.client.timeouts import now_s
+from loggos.client.locking.guarded import AsyncGuardedTransaction, GuardedTransaction
+from loggos.client.locking.jeopardy import LockState, Renewal
+from loggos.client.locking.lock_node import LockNode, is_unchanged
+from loggos.client.locking.node_names import ForeignNode, SuspectNode, has_waiter, incompatible_nodes, suspect_nodes
+from loggos.client.locking.sequencer import Sequencer
+from loggos.client.timeouts import now_s, parse_timeout
 
+_LOGGER = logging.getLogger("loggos.client")
 SAFE_SHARE = 2 / 3  # of the session timeout: the rest covers a follower's half tick of delay, and clock drift
 
 
@@ -56,6 +63,11 @@ class BaseHeld:
         self._lost_reason: str | None = None
         self._released = False
         self._callbacks: list[Callable[[], None]] = []
+        self._waiter_callbacks: list[Callable[[], None]] = []
+        self._state_callbacks: list[Callable[[LockState], None]] = []
+        self._state_changed = ChangeNotifier(ground.driver)
+        self._renewal: Renewal | None = None  # set when jeopardy begins, and cleared when the lock is safe again
+        self._was_false_in_jeopardy = False
         self._state_lock = threading.Lock()
         self._watch_node()
         self._watchdog.monitor(self, place.confirmed_s + self._session.timeout_s * CONFIRM_SHARE)
@@ -80,15 +92,37 @@ class BaseHeld:
         return f"{self._session.client.chroot or ''}{self.path}"
 
     @property
+    def sequencer(self) -> str:
+        """An opaque string with the lock's path, mode and token, which any process can pass to `Cluster.check_sequencer`.
+
+        Raises `ClientError` for a semaphore lease or a queue item.
+        """
+        self._require_lock("sequencer")
+        return Sequencer(self.full_path, "shared" if self._node.naming.shared else "exclusive", self.token).encode()
+
+    @property
+    def state(self) -> LockState:
+        """The `LockState` at this moment: "safe", "jeopardy", "expired" or "released". Never blocks."""
+        if self._released or self._session.is_inherited:
+            return LockState.RELEASED
+        if self._update_lost_reason(now_s()) is not None:
+            return LockState.EXPIRED
+        return LockState.SAFE if self._renewal is None else LockState.JEOPARDY
+
+    @property
     def held(self) -> bool:
-        """Whether the lock is certainly still held. This is `check()` without the exception, and the object's truth value."""
-        return not self._released and not self._session.is_inherited and self._update_lost_reason(now_s()) is None
+        """Whether the lock is certainly still held, which it is not in jeopardy. This is also the object's truth value."""
+        state = self.state
+        if state is LockState.JEOPARDY:
+            self._was_false_in_jeopardy = True
+        return state is LockState.SAFE
 
     def __bool__(self) -> bool:
         return self.held
 
     def __repr__(self) -> str:
-        state = "released" if self._released else "held" if self.held else f"lost: {self._lost_reason}"
+        live = {LockState.SAFE: "held", LockState.JEOPARDY: "in jeopardy"}.get(self.state)
+        state = "released" if self._released else live or f"lost: {self._lost_reason}"
         return f"<{type(self).__name__} {self._node.parent}, token {self.token}, {state}>"
 
     def check(self) -> None:
@@ -97,13 +131,31 @@ class BaseHeld:
         A lock is lost when its session ends, when its znode is deleted or changed, when an incompatible lock library uses its
         path, or when no server has confirmed it for two thirds of the session timeout. It may be lost right after this call, so
         fence writes with `token`, or make them through this object's `set`, `create`, `delete` and `transaction`.
+
+        With `connect(grace=...)`, an unconfirmed lock is in jeopardy, and the call blocks until it is safe or lost. With asyncio
+        and in a callback, which must not block, it raises `LockInJeopardy` instead.
         """
+        if self._session.grace_s and isinstance(self, Held):
+            self.wait_safe()
+        self._check_now()
+
+    async def _check_when_settled(self) -> None:
+        if self._session.grace_s:
+            await self._wait_safe(None)
+        self._check_now()
+
+    def _check_now(self) -> None:
         self._check_not_forked()
         if self._released:
             raise NotHeld(f"the lock at {self._node.parent} (token {self.token}) was released: acquire it again")
         reason = self._update_lost_reason(now_s())
         if reason is not None:
             raise self._lost_error(reason)
+        if self._renewal is not None:
+            raise LockInJeopardy(
+                f"the lock at {self._node.parent} (token {self.token}) is in jeopardy: {self._describe_silence(now_s())}; "
+                "another client may hold it, so pause the protected work until wait_safe() returns True"
+            )
 
     def on_lost(self, callback: Callable[[], None]) -> None:
         """Call `callback()` once if the lock is lost before it is released, or if it is lost already.
@@ -116,6 +168,36 @@ class BaseHeld:
                 return
         self._context.call_soon(callback)
 
+    def on_state_change(self, callback: Callable[[LockState], None]) -> None:
+        """Call `callback(state)` with "jeopardy", "safe" or "expired" for each change of `state` until the lock is released.
+
+        If the lock is in jeopardy or lost already, that is reported first. Callbacks run in order, like those of `on_lost`.
+        """
+        with self._state_lock:
+            self._state_callbacks.append(callback)
+            if self._lost_reason is not None:
+                self._context.call_soon(partial(callback, LockState.EXPIRED))
+            elif self._renewal is not None and not self._released:
+                self._context.call_soon(partial(callback, LockState.JEOPARDY))
+
+    def on_waiter(self, callback: Callable[[], None]) -> None:
+        """Call `callback()` once when a contender waits for this holder, or if one is waiting already.
+
+        The callback runs like that of `on_lost`. Raises `ClientError` for a semaphore lease or a queue item.
+        """
+        self._require_lock("on_waiter")
+        self._check_not_forked()
+        with self._state_lock:
+            self._waiter_callbacks.append(callback)
+        self._on_queue_changed(None)
+
+    def _require_lock(self, feature: str) -> None:
+        if not self._node.naming.is_lock_queue:
+            raise ClientError(
+                f"`{feature}` is not supported for {self._node.naming.description} at {self._node.parent}: "
+                "use a lock, a read-write lock or an election"
+            )
+
     def start_release(self) -> Any:
         """Internal: start releasing the lock, without waiting for the server and without raising if the lock was lost.
 
@@ -127,7 +209,9 @@ class BaseHeld:
         """Mark the lock released. Return False if it already was."""
         with self._state_lock:
             before, self._released = self._released, True
-            return not before
+            self._waiter_callbacks = []
+        self._state_changed.notify_all()
+        return not before
 
     def _remove(self) -> Any:
         """Start deleting this holder's ephemeral znode, which releases the lock.
@@ -136,9 +220,18 @@ class BaseHeld:
         """
         return None if self.session_ended else self._watchdog.remove_node(self._node.parent, self._node.guid, self.path)
 
-    async def _release(self) -> None:
+    async def _release(self, *, wait: bool = True) -> None:
+        """Release the lock. With `wait`, first wait for the end of jeopardy, which shows whether the lock was held throughout."""
         self._check_not_forked()
+        if wait and self._session.grace_s:
+            try:
+                await self._wait_safe(None)
+            except BaseException:  # KeyboardInterrupt or cancellation, which must still release the lock
+                self.start_release()
+                raise
         reason = self._update_lost_reason(now_s())
+        if reason is None and self._renewal is not None:
+            reason = "it was released while in jeopardy"
         if not self._set_released():
             return
         removed = self._remove()
@@ -165,15 +258,22 @@ class BaseHeld:
         """Return why the lock is lost, or None if it is not.
 
         First mark it lost if its session has ended, or if at `time_s` no server has confirmed it for two thirds of the session
-        timeout.
+        timeout plus the grace period. Within the grace period, put it in jeopardy.
         """
         if self._lost_reason is None and not self._released:
             if self.session_ended:
                 self._mark_lost("its session ended")
             elif self._unconfirmed_too_long(time_s):
-                silent_s = time_s - self._confirmed_s
-                self._mark_lost(f"no server confirmed it for {silent_s:.1f} s (session timeout {self._session.timeout_s:g} s)")
+                if self._session.grace_s:
+                    self._enter_jeopardy(time_s)
+                if not self._session.grace_s or time_s >= self._grace_end_s():
+                    self._mark_lost(self._describe_silence(time_s))
         return self._lost_reason
+
+    def _describe_silence(self, time_s: float) -> str:
+        silent_s = time_s - self._confirmed_s
+        grace = f", grace {self._session.grace_s:g} s" if self._session.grace_s else ""
+        return f"no server confirmed it for {silent_s:.1f} s (session timeout {self._session.timeout_s:g} s{grace})"
 
     @property
     def session_ended(self) -> bool:
@@ -181,7 +281,8 @@ class BaseHeld:
         return self._session.closed or self._session.epoch != self._node.epoch
 
     def _refresh_confirmed_time(self) -> None:
-        self._confirmed_s = max(self._confirmed_s, self._watchdog.heartbeat.confirmed_s(self._seen_on))
+        if self._renewal is None:  # a heartbeat cannot end jeopardy
+            self._confirmed_s = max(self._confirmed_s, self._watchdog.heartbeat.confirmed_s(self._seen_on))
 
     def _unconfirmed_too_long(self, time_s: float) -> bool:
         self._refresh_confirmed_time()
@@ -193,6 +294,8 @@ class BaseHeld:
                 return
             self._lost_reason = reason
             callbacks, self._callbacks = self._callbacks, []
+            self._waiter_callbacks = []
+            self._report(LockState.EXPIRED)
         for callback in callbacks:
             self._context.call_soon(callback)
 
@@ -206,6 +309,46 @@ class BaseHeld:
             f"the lock at {self._node.parent} (token {self.token}) is lost: {reason}; "
             "another client may hold it, so stop the protected work and acquire it again"
         )
+
+    # --- jeopardy ---------------------------------------------------------------------------------------------------------------
+
+    def _grace_end_s(self) -> float:
+        return self._confirmed_s + self._session.timeout_s * SAFE_SHARE + self._session.grace_s
+
+    def _enter_jeopardy(self, time_s: float) -> None:
+        with self._state_lock:
+            is_over = self._lost_reason is not None or self._released
+            if is_over or self._renewal is not None or not self._unconfirmed_too_long(time_s):
+                return
+            self._renewal = Renewal(self._session, self.path, self._on_renewed, self._mark_lost)
+            self._report(LockState.JEOPARDY)
+        _LOGGER.warning("the lock at %s is in jeopardy: %s", self._node.parent, self._describe_silence(time_s))
+
+    def _on_renewed(self, sent_s: float) -> None:
+        """End jeopardy because of a renewal that was sent at `sent_s`, unless its reply is too late to prove anything."""
+        self._update_lost_reason(now_s())
+        with self._state_lock:
+            is_stale = now_s() - sent_s >= self._session.timeout_s * SAFE_SHARE
+            if is_stale or self._lost_reason is not None or self._released or self._renewal is None:
+                return
+            self._confirmed_s = sent_s
+            self._renewal = None
+            self._report(LockState.SAFE)
+        _LOGGER.info("the lock at %s is safe again", self._node.parent)
+
+    def _report(self, state: LockState) -> None:
+        """Notify callbacks and blocked callers. The caller holds `_state_lock`, which keeps the events in order."""
+        for callback in self._state_callbacks:
+            self._context.call_soon(partial(callback, state))
+        self._state_changed.notify_all()
+
+    async def _wait_safe(self, seconds: float | None) -> bool:
+        if self.state is LockState.JEOPARDY and not self._watchdog.is_current_thread():
+            limit_s = threading.TIMEOUT_MAX if seconds is None else seconds
+            deadline_s = min(now_s() + limit_s, self._grace_end_s())
+            with suppress(ConnectError):  # the session was closed, so the lock is lost
+                await self._state_changed.wait_for(lambda: self.state is not LockState.JEOPARDY, deadline_s)
+        return self.state is LockState.SAFE
 
     # --- confirmation -----------------------------------------------------------------------------------------------------------
 
@@ -221,6 +364,9 @@ class BaseHeld:
                 self._watch_node()
             if self._queue_changed:
                 self._watch_queue()
+        if (renewal := self._renewal) is not None:
+            renewal.tick(time_s)
+            return min(self._grace_end_s(), time_s + self._session.timeout_s * PROBE_SHARE)
         again_s = max(time_s, self._confirmed_s) + self._watchdog.heartbeat.tick(time_s, self)
         return min(self._confirmed_s + self._session.timeout_s * SAFE_SHARE, again_s)
 
@@ -236,13 +382,15 @@ class BaseHeld:
         self._session.client.exists_async(self.path, self._on_node_event).rawlink(on_reply)
 
     def _watch_queue(self) -> None:
-        """List the children of the lock's path with a watch, to detect a client with an incompatible lock library."""
+        """List the children of the lock's path with a watch, to detect waiters and incompatible lock libraries."""
         self._queue_changed = False
         self._session.client.get_children_async(self._node.parent, self._on_queue_changed).rawlink(self._check_contenders)
 
     def _on_queue_changed(self, _: Any) -> None:
         """Note that the children of the lock's path must be listed again, because they changed or their watch was lost."""
         self._queue_changed = True
+        if self._waiter_callbacks and self._session.connected:  # otherwise the next periodic check is soon enough
+            self._watch_queue()
 
     def _check_contenders(self, reply: Any) -> None:
         """Mark the lock lost if `reply`, the children of the lock's path, includes a znode of an incompatible lock library.
@@ -257,6 +405,15 @@ class BaseHeld:
         for suspect in suspect_nodes(reply.value)[:FOREIGN_NODES_CHECKED_MAX]:
             proof = self._session.client.exists_async(self._node.parent + suspect.proof)
             proof.rawlink(partial(self._check_suspect, suspect))
+        if self._waiter_callbacks and has_waiter(reply.value, self._node.name):
+            self._report_waiter()
+
+    def _report_waiter(self) -> None:
+        with self._state_lock:
+            callbacks, self._waiter_callbacks = self._waiter_callbacks, []
+        if self._lost_reason is None and not self._released:
+            for callback in callbacks:
+                self._context.call_soon(callback)
 
     def _check_suspect(self, suspect: SuspectNode, reply: Any) -> None:
         if reply.successful() and suspect.is_proven_by(reply.value):
@@ -272,8 +429,7 @@ class BaseHeld:
         """
         if not reply.successful():
             return False
-        stat = reply.value
-        if stat is None or int(stat.czxid) != self.token or int(stat.version) != GUARD_VERSION:
+        if not is_unchanged(reply.value, self.token):
             self._mark_lost("its znode was deleted or modified")
             return False
         return True
@@ -306,8 +462,15 @@ class Held(BaseHeld):
     guarded writes: the server applies them only while the lock is held, even if this process was paused after `check()`.
 
     Guarded writes raise `LockLost` if the lock is not held, `WriteRefused` if the operation itself fails, and `OutcomeUnknown` if
-    the reply was lost and the write may have been applied.
+    the reply was lost and the write may have been applied. They wait while the lock is in jeopardy.
     """
+
+    def wait_safe(self, timeout: float | None = None) -> bool:
+        """Wait while the lock is in jeopardy, for at most `timeout` seconds, and return whether it is certainly held.
+
+        `while held.wait_safe():` pauses during an outage and ends when the lock is lost. In a callback it does not wait.
+        """
+        return run_sync(self._wait_safe(parse_timeout(timeout)))
 
     def transaction(self) -> GuardedTransaction:
         """Return a `GuardedTransaction`: several writes that the server applies atomically, and only while this lock is held."""
@@ -345,6 +508,7 @@ class Held(BaseHeld):
 
         Raises `LockLost` if the lock was lost before this call, because the protected work may have overlapped with another
         holder's. While disconnected, the lock node is deleted after reconnecting, or at the latest when the session expires.
+        In jeopardy, the call first waits until the lock is safe or lost.
         """
         run_sync(self._release())
 
@@ -353,7 +517,7 @@ class Held(BaseHeld):
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
-            self.release()
+            run_sync(self._release(wait=error is None))
         except (LockLost, NotHeld):
             if error is None:  # the block's own exception takes precedence
                 raise
@@ -362,11 +526,16 @@ class Held(BaseHeld):
 class AsyncHeld(BaseHeld):
     """The asyncio counterpart of `Held`.
 
-    If the lock is lost, the task inside its `async with` block is cancelled, and the block raises `LockLost`.
+    If the lock is lost, the task inside its `async with` block is cancelled, and the block raises `LockLost`. Jeopardy does
+    not cancel the task: `await held.wait_safe()` before each step of the protected work.
     """
 
     _task: asyncio.Task[Any] | None = None  # the task inside the `async with` block
     _cancelled: int | None = None  # set by a loss: the task's cancellation count before it
+
+    async def wait_safe(self, timeout: float | None = None) -> bool:
+        """Wait while the lock is in jeopardy, for at most `timeout` seconds, and return whether it is certainly held."""
+        return await self._wait_safe(parse_timeout(timeout))
 
     def transaction(self) -> AsyncGuardedTransaction:
         """Return an `AsyncGuardedTransaction`: writes that the server applies atomically, and only while this lock is held."""
@@ -406,7 +575,7 @@ class AsyncHeld(BaseHeld):
             assert task is not None
             by_loss = task.uncancel() <= self._cancelled and isinstance(error, asyncio.CancelledError)
         try:
-            await self._release()
+            await self._release(wait=error is None)
         except (LockLost, NotHeld) as lost:
             if by_loss:
                 raise lost from None

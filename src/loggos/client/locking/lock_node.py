@@ -26,6 +26,7 @@ from loggos.client.connection.driver import Driver
 from loggos.client.connection.server_errors import explain_lock_error
 from loggos.client.errors import QueueMixed
 from loggos.client.locking.containers import ensure_container
+from loggos.client.locking.guarded import GUARD_VERSION
 from loggos.client.locking.node_names import (
     KAZOO,
     ForeignNode,
@@ -64,6 +65,11 @@ class LockNode:
 def child_path(parent: str, name: str) -> str:
     """Return the path of the child `name` of `parent`."""
     return f"{parent.rstrip('/')}/{name}"
+
+
+def is_unchanged(stat: Any, token: int) -> bool:
+    """Return whether `stat`, the result of `exists`, shows the lock znode with the fencing token `token`, as it was created."""
+    return stat is not None and int(stat.czxid) == token and int(stat.version) == GUARD_VERSION
 
 
 async def find_nodes(driver: Driver, parent: str, guid: str) -> list[str]:

@@ -118,6 +118,11 @@ def predecessor(names: Iterable[str], mine: str) -> str | None:
     return min(ahead)[1] if ahead else None
 
 
+def has_waiter(names: Iterable[str], mine: str) -> bool:
+    """Return whether one of the lock znodes among `names` must wait for the znode `mine`."""
+    return any(predecessor([mine], name) is not None for name in names if parse_node_name(name) is not None)
+
+
 def in_order(names: Iterable[str]) -> list[str]:
     """Return the lock nodes among `names` in queue order."""
     contenders = [(found[1], name) for name in names if (found := parse_node_name(name)) is not None]

@@ -111,6 +111,10 @@ class LockWatchdog:
             self._callbacks.append(callback)
             self._wake()
 
+    def is_current_thread(self) -> bool:
+        """Return whether the caller runs on the lock monitoring thread, and therefore must not wait for that thread's work."""
+        return self._thread is threading.current_thread()
+
     def close(self) -> None:
         """Wait for the lock monitoring thread to end. The session must already be closed."""
         thread = self._thread

@@ -67,7 +67,8 @@ class Election:
         """Call `task(leadership)` each time this client is elected, until the task returns while it still leads.
 
         The client becomes a candidate again after it loses the leadership, after a connection loss interrupts the task, and while
-        the servers reject writes because their disks are full. Any other exception from the task is raised.
+        the servers reject writes because their disks are full. A leadership that the task has found false during jeopardy
+        counts as lost. Any other exception from the task is raised.
         """
         while True:
             try:
@@ -79,7 +80,8 @@ class Election:
             try:
                 with leadership:
                     task(leadership)
-                return
+                if not leadership._was_false_in_jeopardy:  # otherwise jeopardy may have ended the task's `while leadership:`
+                    return
             except INTERRUPTIONS as error:
                 check_can_requeue(self._lock, disconnects, error)
 
@@ -135,7 +137,8 @@ class AsyncElection:
             try:
                 async with leadership:
                     await task(leadership)
-                return
+                if not leadership._was_false_in_jeopardy:
+                    return
             except INTERRUPTIONS as error:
                 check_can_requeue(self._lock, disconnects, error)
 

@@ -58,7 +58,7 @@ class BaseItem(BaseHeld, Generic[T]):
             if await with_retry(
                 self._context.driver, self._entry, self._entry_exists, f"it is not known whether {self._entry} was finished"
             ):
-                self.check()
+                await self._check_when_settled()
                 await self._done()
             elif self.session_ended:  # either this client deleted it, or a consumer that took it over
                 raise
