@@ -9,7 +9,7 @@ big-endian. The layouts are:
     ATTACH    kind u8, session i64 (0: a new one), node u8, nonce i64, timeout_ms i32, password 16 bytes, address length u8,
               address (ASCII ip)
     EXPIRE    kind u8, count u32, then (session i64, last_seen index i64) each
-    REAP      kind u8, count u32, then (pzxid i64, path length u16, path) each: containers that were left empty
+    REAP      kind u8, count u32, then (pzxid i64, path length u16, path) each: empty containers, or lock placeholders
     BIND      kind u8, czxid i64, path length u16, path, then the holder; from feature level 4 on (lock_binding.py)
 
 ATTACH opens a session, or moves it to another connection. `generation` counts the connections of a session. `sequence` counts its

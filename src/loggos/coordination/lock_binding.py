@@ -49,9 +49,18 @@ def bind(tree: Tree, stamps: Stamps, command: bytes) -> Outcome:
     if node is None:
         return Outcome([NO_NODE])
     queue = node.children or ()
-    oldest = min([tree.nodes[path].czxid for path in queue], default=None) if len(queue) <= LOCK_QUEUE_MAX else None
-    is_held = event.czxid in (node.czxid, oldest)
+    oldest = _oldest_token(tree, queue) if len(queue) <= LOCK_QUEUE_MAX else None
+    is_held = event.czxid in (node.czxid, oldest) and event.path not in tree.locks.placeholders
     return BindOutcome(event) if is_held else Outcome([NO_NODE])
+
+
+def _oldest_token(tree: Tree, queue: Collection[bytes]) -> int | None:
+    """Return the lowest fencing token in a lock's queue, or None if the queue is empty or a placeholder leads it."""
+    placeholders = tree.locks.placeholders
+    oldest = min([tree.nodes[path].czxid for path in queue if path not in placeholders], default=None)
+    if oldest is None or any(placeholders[path].token <= oldest for path in queue if path in placeholders):
+        return None
+    return oldest
 
 
 def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
@@ -63,7 +72,7 @@ def events(outcome: Outcome, kinds: Collection[EventType]) -> Iterator[Event]:
         yield outcome.event
     if outcome.events and LockReleased in kinds:
         for event in outcome.events:
-            if event.kind == DELETED:
+            if event.kind == DELETED and event.czxid:  # a placeholder has no token
                 yield LockReleased(event.path, event.czxid)
     if outcome.ended and SessionEnded in kinds:
         for session in outcome.ended:

@@ -21,9 +21,12 @@ from loggos.coordination import acl as access
 from loggos.coordination import paths
 from loggos.coordination.acl import OPEN_ACL, AclList, AclTable
 from loggos.coordination.commands import CHANGED, CREATED, DELETED, TreeEvent
+from loggos.coordination.lock_delay import LockLosses
+from loggos.coordination.lock_table import LOCK_DELAY_LEVEL
 from loggos.coordination.sessions import Session, SessionTable
 from loggos.coordination.tree import CONTAINER, Tree, Znode, listing_bytes_with
 from loggos.coordination.zookeeper import codec
+from loggos.protocols.lock_delay import DELAY_MS_MAX, DELAY_SCHEME, DELAYS_MAX, NO_DELAY, PLACEHOLDER_OWNER, LossReason
 
 _LISTING_OVERHEAD_BYTES: Final = 128  # the reply header, count and Stat around a listing
 LARGE_PARENTS_LEVEL: Final = 4
@@ -70,10 +73,11 @@ class ApplyContext:
 class TreeOperations:
     """The write operations on one tree and its sessions. Each raises `OperationRejection` with ZooKeeper's error code."""
 
-    def __init__(self, tree: Tree, sessions: SessionTable, acls: AclTable) -> None:
+    def __init__(self, tree: Tree, sessions: SessionTable, acls: AclTable, losses: LockLosses) -> None:
         self.tree = tree
         self.sessions = sessions
         self.acls = acls
+        self.losses = losses
 
     def create(
         self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int, container: bool = False
@@ -144,23 +148,27 @@ class TreeOperations:
         self.require_version(node.version, version)
         if node.children:
             raise OperationRejection(codec.NOT_EMPTY)
+        if node.owner > 0 and node.owner != context.session.id:
+            self.losses.deleted_by_other(context, path)
         self._remove(context, path, parent_path, node)
 
     def _remove(self, context: ApplyContext, path: bytes, parent_path: bytes, node: Znode) -> None:
         tree = self.tree
         parent_acl = tree.nodes[parent_path].acl
         tree.delete(path, parent_path, context.index)
-        if node.owner > 0:
+        if node.owner > PLACEHOLDER_OWNER:
             owner = self.sessions[SessionId(node.owner)]
             del owner.ephemerals[path]
             if tree.undo is not None:
                 tree.undo.append((self._undo_remove_ephemeral, (owner, path)))
+        elif node.owner == PLACEHOLDER_OWNER:
+            self.losses.forget_placeholder(path)
         context.events.append(
             _new_tuple(TreeEvent, (context.position, DELETED, path, context.index, node.acl, parent_acl, node.czxid))
         )
 
     def reap(self, context: ApplyContext, path: bytes) -> None:
-        """Delete an empty container znode without any checks. The caller must have verified that it may be deleted."""
+        """Delete an empty container or a placeholder without any checks. The caller must have verified that it may be deleted."""
         self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
 
     def set_data(self, context: ApplyContext, path: bytes, data: bytes | None, version: int) -> Znode:
@@ -176,12 +184,30 @@ class TreeOperations:
     def set_acl(self, context: ApplyContext, path: bytes, acl: AclList, version: int) -> Znode:
         """Replace a znode's ACL and return the znode. Only aversion changes, and no watch fires."""
         self.require_valid_path(path)
+        is_lock_delay = path.endswith(paths.LOCK_DELAY) and len(acl) == 1 and acl[0].scheme == DELAY_SCHEME.encode()
+        if is_lock_delay and context.stamps.level >= LOCK_DELAY_LEVEL:
+            self.set_lock_delay(context, paths.parent_of(path) or paths.ROOT, acl[0].id)
+            return Znode(b"", access.READ_ACL, 0, 0, 0, 0)
         acl = self.resolve_acl(acl, context.session)
         node = self.node_at(path)
         self.require_permission(node.acl, codec.PERM_ADMIN, context.session)
         self.require_version(node.aversion, version)
         self.tree.set_acl(path, node, acl)
         return node
+
+    def set_lock_delay(self, context: ApplyContext, prefix: bytes, value: bytes) -> None:
+        """Set or remove a prefix's lock-delay. It needs ADMIN permission on that znode, or on the nearest one above it."""
+        self.require_permission(self.tree.nearest(prefix).acl, codec.PERM_ADMIN, context.session)
+        delays_ms = self.tree.locks.delays_ms
+        if value == NO_DELAY.encode():
+            delays_ms.pop(prefix, None)
+            return
+        is_short_number = value.isdigit() and len(value) <= len(str(DELAY_MS_MAX))
+        if not is_short_number or int(value) > DELAY_MS_MAX:
+            raise OperationRejection(codec.BAD_ARGUMENTS, f"a lock-delay is a number of milliseconds up to {DELAY_MS_MAX:,}")
+        if prefix not in delays_ms and len(delays_ms) >= DELAYS_MAX:
+            raise OperationRejection(codec.QUOTA_EXCEEDED, f"at most {DELAYS_MAX} prefixes have a lock-delay: remove some")
+        delays_ms[prefix] = int(value)
 
     def check(self, context: ApplyContext, path: bytes, version: int) -> Znode:
         """Check that a znode exists, is readable and has this version, and return it."""
@@ -208,11 +234,13 @@ class TreeOperations:
             session.user = identity
         session.identities = (*session.identities, proved)
 
-    def end_session(self, context: ApplyContext, session: Session) -> None:
-        """Remove a session and delete its ephemeral znodes in path order.
+    def end_session(self, context: ApplyContext, session: Session, reason: LossReason | None = None) -> None:
+        """Remove a session and delete its ephemeral znodes in path order. `reason` is None if its client has closed it.
 
         The caller must have called `sessions.before_change`, so that a snapshot in progress still sees the session.
         """
+        if reason is not None:
+            self.losses.session_lost(context, session, reason)
         for path in sorted(session.ephemerals):
             self._remove(context, path, paths.parent_of(path) or paths.ROOT, self.tree.nodes[path])
         assert not session.ephemerals, session.id

@@ -6,10 +6,9 @@ block the event loop.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final
 
-from loggos.coordination.paths import CONFIG, LISTENERS, ROOT
+from loggos.coordination.paths import CONFIG, LISTENERS, ROOT, ancestors
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
 
 _OPERATIONS: Final = (Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE, Operation.ALTER, Operation.DESCRIBE)
@@ -23,13 +22,6 @@ _PUBLIC: Final = {ROOT: 1 << Operation.DESCRIBE, CONFIG: _READABLE, LISTENERS: _
 def _mask_of(grant: Grant) -> int:
     mask = sum(1 << operation for operation in _OPERATIONS if grant.applies_to(operation))
     return mask << _DENY_SHIFT if grant.is_deny else mask
-
-
-def _ancestors(path: bytes) -> Iterator[bytes]:
-    """Yield the paths above `path`, from its parent up to the root."""
-    while len(path) > 1:
-        path = path.rpartition(b"/")[0] or ROOT
-        yield path
 
 
 class PathRights:
@@ -49,7 +41,7 @@ class PathRights:
 
     def _add(self, path: bytes, mask: int, table: dict[bytes, int]) -> None:
         table[path] = table.get(path, 0) | mask
-        for ancestor in _ancestors(path):
+        for ancestor in ancestors(path):
             below = self._below.get(ancestor, 0)
             if not mask & _ALLOWED_ONLY & ~below:
                 break  # then the higher ancestors have these operations too

@@ -7,9 +7,11 @@ U+FFFF as well as the private use area.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Final
 
 from loggos.base.limits import PATH_BYTES_MAX
+from loggos.protocols.lock_delay import DELAY_ZNODE, LOSSES_ZNODE
 
 ROOT: Final = b"/"
 _RESERVED: Final = b"/zookeeper"
@@ -17,6 +19,8 @@ QUOTA: Final = b"/zookeeper/quota"
 QUOTA_STATS: Final = b"/zookeeper_stats"  # QUOTA + path + QUOTA_STATS reports the usage of that path
 CONFIG: Final = b"/zookeeper/config"
 LISTENERS: Final = CONFIG + b"/listeners"  # generated when it is read, on a secured node: the addresses of its listeners
+LOCK_DELAY: Final = DELAY_ZNODE.encode()  # this and the next follow any path, and are generated when they are read
+LOCK_LOSSES: Final = LOSSES_ZNODE.encode()
 RESERVED_PATHS: Final = (ROOT, _RESERVED, QUOTA, CONFIG)  # exist from the start; cannot be deleted
 
 # One or more segments: '/' and a name other than '.' or '..'. Matching takes linear time, because every '/' starts a segment.
@@ -44,3 +48,16 @@ def parent_of(path: bytes) -> bytes | None:
     if not slash or b"\0" in path:
         return None
     return head or ROOT
+
+
+def lineage(path: bytes) -> Iterator[bytes]:
+    """Yield `path` and then the paths above it, up to the root."""
+    yield path
+    yield from ancestors(path)
+
+
+def ancestors(path: bytes) -> Iterator[bytes]:
+    """Yield the paths above `path`, from its parent up to the root."""
+    while len(path) > 1:
+        path = path.rpartition(b"/")[0] or ROOT
+        yield path

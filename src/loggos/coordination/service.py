@@ -59,6 +59,7 @@ from loggos.coordination.commands import (
 )
 from loggos.coordination.container_reaper import ContainerReaper
 from loggos.coordination.counters import Counters
+from loggos.coordination.lock_delay_timer import LockDelayTimer
 from loggos.coordination.memory_budget import ClientMemoryBudget
 from loggos.coordination.session_tracker import SessionTracker
 from loggos.coordination.state_machine import CoordinationStateMachine, FastPathResult, encode_stat_reply
@@ -153,6 +154,7 @@ class CoordinationService:
         self.watches: WatchTable[ClientConnection] = WatchTable()
         self.session_tracker = self.make_session_tracker()
         self.container_reaper = ContainerReaper(log, machine, self.options.container_check_ms)
+        self.lock_delay_timer = self.make_lock_delay_timer()
         self.clients: dict[SessionId, ClientConnection] = {}
         self._attaching: dict[int, ClientConnection] = {}
         self._held_attaches: dict[int, bytes] = {}  # ATTACH commands that wait for a leader, by nonce
@@ -172,6 +174,10 @@ class CoordinationService:
     def make_session_tracker(self) -> SessionTracker:
         """Create the object that tracks session heartbeats and expiry. Tests override this to inject a faulty one."""
         return SessionTracker(self.log, self.machine)
+
+    def make_lock_delay_timer(self) -> LockDelayTimer:
+        """Create the object that ends lock-delays. Tests override this to inject a faulty one."""
+        return LockDelayTimer(self.log, self.machine)
 
     def make_budget(self) -> ClientMemoryBudget:
         """Create the memory budget for client buffers. Tests override this to inject a faulty one."""
@@ -218,6 +224,7 @@ class CoordinationService:
         self.accepted_writes = LOW_SPACE_WRITES if self.write_refusal else BATCHED_WRITES
         self.session_tracker.tick(int(now_s * 1000))
         self.container_reaper.tick(int(now_s * 1000), self.session_tracker.leading)
+        self.lock_delay_timer.tick(self.clock.monotonic(), self.session_tracker.leading)
         self._retry_stalled()
         self.budget.sweep(now_s)
         for hook in self.tick_hooks:

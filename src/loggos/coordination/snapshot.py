@@ -25,6 +25,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Generator, Iterable, Iterator
 from typing import Any, Final
 
+import msgspec
+
 from loggos.base.errors import FrameError, InternalError
 from loggos.base.ids import SessionId
 from loggos.base.limits import RESTORE_STEP_ITEMS, SCRUB_SLICE_ITEMS, SNAPSHOT_SLICE_BYTES, SNAPSHOT_SLICE_ITEMS
@@ -34,6 +36,7 @@ from loggos.coordination.paths import ROOT
 from loggos.coordination.sessions import Session, SessionTable
 from loggos.coordination.tree import CONTAINER, Tree, Znode
 from loggos.coordination.zookeeper.codec import Reader, encode_acl
+from loggos.protocols.lock_delay import PLACEHOLDER_OWNER
 
 _LENGTH: Final = struct.Struct(">I")
 _MAGIC: Final = b"\x00loggos-coordination-1"
@@ -41,6 +44,7 @@ _NODE_KIND: Final = 1
 _SESSION_KIND: Final = 2
 _END_KIND: Final = 3
 _TASKS_KIND: Final = 4  # followed by the ids (i64) of the fleet's live tasks; omitted if there are none
+_LOCKS_KIND: Final = 5  # followed by one record of the lock table
 # kind, owner, czxid, mzxid, pzxid, ctime, mtime, version, aversion, creates, path length, data length. The path, the data and the
 # ACL follow; the open ACL is omitted.
 _NODE: Final = struct.Struct(">BqqqqqqiiiHI")
@@ -105,6 +109,11 @@ def encode_tasks(sessions: SessionTable) -> list[bytes]:
     return [bytes((_TASKS_KIND,)) + b"".join(map(_TASK.pack, sorted(sessions.tasks)))] if sessions.tasks else []
 
 
+def encode_locks(tree: Tree) -> Iterator[bytes]:
+    """Return the snapshot records of the lock table as it is at this call."""
+    return (bytes((_LOCKS_KIND,)) + record for record in tree.locks.encode())
+
+
 def has_active_walk(tree: Tree) -> bool:
     """Return whether a snapshot or an incremental checksum of this znode tree is in progress."""
     return tree.copy_on_write is not None
@@ -126,6 +135,7 @@ class StateWalk(ABC):
         self._nodes = len(tree.nodes)
         self._session_ids = list(sessions)
         self._task_records = encode_tasks(sessions)
+        self._lock_records = encode_locks(tree)
         self._bytes = 0  # encoded in the current slice
         self._nodes_done = self._sessions_done = 0
         tree.copy_on_write = self.save_node
@@ -176,6 +186,9 @@ class StateWalk(ABC):
         """Add all remaining sessions and znodes to the snapshot or checksum, yielding after each one."""
         for record in self._task_records:
             self.add(record)
+        for record in self._lock_records:
+            self.add(record)
+            yield
         for session_id in self._session_ids:
             session = self._sessions.get(session_id)
             if session is not None:
@@ -256,7 +269,7 @@ class DigestWalk(StateWalk):
 
 def digest(tree: Tree, sessions: SessionTable) -> int:
     """Return a checksum of the whole state: the sum of the 64-bit hashes of all znodes and sessions, in any order."""
-    total = sum(map(_hash, encode_tasks(sessions)))
+    total = sum(map(_hash, encode_tasks(sessions))) + sum(map(_hash, encode_locks(tree)))
     for path, node in tree.nodes.items():
         total += _hash(encode_node(path, node))
     for session in sessions.values():
@@ -281,7 +294,7 @@ def restore_steps(chunks: Iterable[bytes], acls: AclTable) -> Generator[None, No
     """
     try:
         return (yield from _restore_steps(chunks, acls))
-    except (struct.error, FrameError, KeyError) as error:
+    except (struct.error, FrameError, KeyError, msgspec.DecodeError) as error:
         raise InternalError(f"the snapshot has an unreadable record or an orphaned znode: {error!r}") from error
 
 
@@ -341,6 +354,8 @@ class _RestoreState:
         elif kind == _TASKS_KIND:
             for (task,) in _TASK.iter_unpack(record[1:]):
                 self.sessions.tasks.setdefault(task, set())
+        elif kind == _LOCKS_KIND:
+            self.tree.locks.restore(record[1:])
         elif kind == _END_KIND and _END.unpack(record)[1:] == (len(self.tree.nodes), len(self.sessions)):
             self.is_ended = True
         else:
@@ -398,5 +413,5 @@ def _link_nodes(tree: Tree, sessions: SessionTable) -> Generator[None, None, Non
             yield
         if path != ROOT:
             tree.link(path, tree.parent(path))
-        if node.owner and node.owner != CONTAINER:
+        if node.owner and node.owner not in (CONTAINER, PLACEHOLDER_OWNER):
             sessions[SessionId(node.owner)].ephemerals[path] = None

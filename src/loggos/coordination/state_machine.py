@@ -29,6 +29,7 @@ from loggos.base.steps import DigestSteps, Steps, run_steps
 from loggos.coordination import commands, lock_binding, snapshot, task_sessions
 from loggos.coordination.acl import OPEN_ACL, TASK, AclList, AclTable, permits
 from loggos.coordination.commands import CHANGED, NO_SESSION, Attached, Outcome, TreeEvent
+from loggos.coordination.lock_delay import LockLosses
 from loggos.coordination.operations import USERS_LEVEL, ApplyContext, OperationRejection, TreeOperations
 from loggos.coordination.sessions import Session, SessionTable
 from loggos.coordination.snapshot import DigestWalk
@@ -76,6 +77,7 @@ class CoordinationStateMachine:
     EMITS: Final = lock_binding.EMITS
     CONSUMES: Final = task_sessions.CONSUMES
     events = staticmethod(lock_binding.events)
+    losses_type = LockLosses
     slice_items = SNAPSHOT_SLICE_ITEMS  # the simulator lowers this, so that even a small state takes many snapshot steps
 
     def __init__(self) -> None:
@@ -83,7 +85,7 @@ class CoordinationStateMachine:
         self.tree = Tree()
         self.tree.add_reserved_nodes()
         self.sessions = SessionTable()
-        self.operations = TreeOperations(self.tree, self.sessions, self.acls)
+        self.operations = TreeOperations(self.tree, self.sessions, self.acls, self.losses_type(self.tree))
         self.event_outcome = Outcome([])  # what the latest event has changed
         self._commands: dict[int, Callable[[int, Stamps, bytes, bool], Outcome]] = {
             commands.REQUESTS: self._apply_requests,
@@ -141,7 +143,7 @@ class CoordinationStateMachine:
 
     def _replace_state(self, tree: Tree, sessions: SessionTable) -> None:
         self.tree, self.sessions = tree, sessions
-        self.operations = TreeOperations(tree, sessions, self.acls)
+        self.operations = TreeOperations(tree, sessions, self.acls, self.losses_type(tree))
 
     def discard_steps(self) -> Iterator[None]:
         """Reset to the initial state, and return an iterator that frees the old state's memory a little in each step."""
@@ -443,6 +445,8 @@ class CoordinationStateMachine:
                 context.limit = rejection.limit or context.limit
                 return rejection.code, codec.encode_failed_multi(len(operations), position, rejection.code)
         self.tree.undo = None
+        if self.tree.locks.uncommitted:
+            self.tree.locks.commit()
         return OK, bodies
 
     def roll_back_multi(self, context: ApplyContext, events_before: int) -> None:
@@ -533,7 +537,7 @@ class CoordinationStateMachine:
             context = ApplyContext(session, stamps, False)
             context.position = len(outcome.codes)
             context.index = first_index + context.position
-            self.operations.end_session(context, session)
+            self.operations.end_session(context, session, "expired")
             outcome.codes.append(OK)
             marks.append(len(context.events))
             events += context.events
@@ -544,15 +548,16 @@ class CoordinationStateMachine:
     # --- containers ---------------------------------------------------------------------------------------------------------
 
     def may_reap(self, path: bytes, pzxid: int) -> bool:
-        """Return whether the container znode at `path` may be deleted: it is empty, and its pzxid still equals `pzxid`.
+        """Return whether `path` may be deleted: it is an empty container or a placeholder, and its pzxid still equals `pzxid`.
 
         `pzxid` is the value that the leader saw when it proposed the deletion, so a child that came and went since prevents it.
         """
         node = self.tree.nodes.get(path)
-        return node is not None and path in self.tree.empty_containers and node.pzxid == pzxid
+        is_reapable = path in self.tree.empty_containers or path in self.tree.locks.placeholders
+        return node is not None and is_reapable and node.pzxid == pzxid
 
     def _apply_reap(self, first_index: int, stamps: Stamps, command: bytes, answer: bool) -> Outcome:
-        """Apply a log command that deletes empty container znodes.
+        """Apply a log command that deletes empty container znodes, or placeholders whose lock-delay has passed.
 
         Each consumes one zxid; a container that is in use again or gone is skipped.
         """

@@ -22,7 +22,7 @@ def tie(operations: TreeOperations, context: ApplyContext, identity: bytes) -> N
     session = context.session
     task = parse_task(identity.decode("ascii", "replace"))
     if task not in operations.sessions.tasks or session.task not in (0, task):
-        operations.end_session(context, session)
+        operations.end_session(context, session, "task-ended")
         context.closed = True
         raise OperationRejection(AUTH_FAILED)
     session.task = task
@@ -41,7 +41,7 @@ def handle_event(operations: TreeOperations, index: Index, stamps: Stamps, event
             sessions.before_change(session)
             context = ApplyContext(session, stamps, False)
             context.index = index
-            operations.end_session(context, session)
+            operations.end_session(context, session, "task-ended")
             outcome.events = [*outcome.events, *context.events]
             outcome.ended = [*outcome.ended, *context.ended]
     return outcome

@@ -18,7 +18,8 @@ from typing import Any, Final
 
 from loggos.base.limits import LISTING_LOOSE_NAMES_MAX, LISTING_PAGE_BYTES
 from loggos.coordination.acl import OPEN_ACL, READ_ACL, AclList
-from loggos.coordination.paths import CONFIG, RESERVED_PATHS, ROOT, parent_of
+from loggos.coordination.lock_table import LockTable
+from loggos.coordination.paths import CONFIG, RESERVED_PATHS, ROOT, lineage, parent_of
 from loggos.coordination.zookeeper.codec import INT32, STAT
 
 CONTAINER: Final = -(1 << 63)  # the `owner` value that marks a container
@@ -176,6 +177,7 @@ class Tree:
     def __init__(self) -> None:
         self.nodes: dict[bytes, Znode] = {}
         self.empty_containers: dict[bytes, None] = {}  # containers that have had a child and have none left
+        self.locks = LockTable()
         self.epoch = 0
         self.copy_on_write: Callable[[bytes, Znode], None] | None = None
         self.undo: list[tuple[Callable[..., None], tuple[Any, ...]]] | None = None
@@ -190,6 +192,10 @@ class Tree:
     def parent(self, path: bytes) -> Znode:
         """Return the parent of `path`. Raises KeyError if it does not exist."""
         return self.nodes[parent_of(path) or ROOT]
+
+    def nearest(self, path: bytes) -> Znode:
+        """Return the znode at the valid path `path`, or else its nearest ancestor that exists."""
+        return next(self.nodes[each] for each in lineage(path) if each in self.nodes)
 
     def link(self, path: bytes, parent: Znode) -> None:
         """Add the znode `path` to the set of children of the znode `parent`."""

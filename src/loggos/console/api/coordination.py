@@ -7,7 +7,7 @@ it is an administrator. The results are this node's view: `is_current` is False 
 from __future__ import annotations
 
 import re
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -151,7 +151,7 @@ async def find_queues(call: Call, arguments: Search) -> dict[str, Any]:
     seen = set()
     steps = 0
     paths = (path for session in list(view.machine.sessions.values()) for path in list(session.ephemerals) or [b""])
-    async for path in paced(paths, _STEP_ITEMS):
+    async for path in paced(chain(list(view.machine.tree.locks.placeholders), paths), _STEP_ITEMS):
         steps += 1
         if not _is_queued(view, path) or (parent := parent_of(path)) in seen:
             continue
@@ -176,13 +176,21 @@ async def list_children(call: Call, arguments: Paths) -> dict[str, Any]:
     parents = {path: znode for path in arguments.paths if (znode := view.znode(path.encode())) is not None}
     listings = {}
     async for path, parent in paced(parents.items(), 1):
-        children = list(islice(parent.children or (), ROWS_MAX // len(parents)))
+        children = _first_children(view, parent, ROWS_MAX // len(parents))
         listings[path] = {
             "data": _data_text(parent),
             "unlisted": len(parent.children or ()) - len(children),
             "children": [_describe_child(view, child) async for child in paced(children, _STEP_ITEMS)],
         }
     return {"listings": listings, "is_current": call.node.is_serving}
+
+
+def _first_children(view: _CallerView, parent: Znode, count: int) -> list[bytes]:
+    """Return a znode's oldest children, after its placeholders, which are younger than the waiters behind them."""
+    if parent.children is None:
+        return []
+    placeholders = sorted(view.machine.tree.locks.placeholders.keys() & parent.children.keys())
+    return list(dict.fromkeys(chain(placeholders, islice(parent.children, count))))[:count]
 
 
 def _describe_child(view: _CallerView, path: bytes) -> dict[str, Any]:

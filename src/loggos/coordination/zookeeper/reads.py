@@ -17,13 +17,15 @@ import struct
 from collections.abc import Callable
 from typing import Final, Protocol
 
+import msgspec
+
 from loggos.base.errors import ClientError, FrameError, OverloadedError
 from loggos.base.ids import SessionId
 from loggos.base.limits import MULTI_READ_BYTES_MAX, MULTI_READS_MAX
 from loggos.coordination.acl import DIGEST, OPEN_ACL, READ_ACL, Identities, permits
 from loggos.coordination.client_connection import ClientConnection
 from loggos.coordination.config_watch import config_version
-from loggos.coordination.paths import CONFIG, LISTENERS, QUOTA, QUOTA_STATS, ROOT
+from loggos.coordination.paths import CONFIG, LISTENERS, LOCK_DELAY, LOCK_LOSSES, QUOTA, QUOTA_STATS, ROOT, is_valid
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.tree import Znode, encode_stat, listing_of_children
 from loggos.coordination.watches import (
@@ -72,6 +74,7 @@ from loggos.coordination.zookeeper.codec import (
     encode_reply,
     encode_strings,
 )
+from loggos.protocols.lock_delay import LockDelay
 
 BODY_AT: Final = 12  # the offset of a request's body in its frame, after length, xid and opcode
 _STAT_BYTES: Final = STAT.size
@@ -133,7 +136,7 @@ def _readable_node(client: ReadingClient, path: bytes) -> Znode:
     """Return the znode at `path`. Raises ReadError if it is missing or the client may not read it."""
     node = client.service.machine.tree.nodes.get(path)
     if node is None:
-        return _generated_node(client, path)
+        return _lock_report(client, path) if path.endswith((LOCK_DELAY, LOCK_LOSSES)) else _generated_node(client, path)
     if not _may_read(client, node):
         raise ReadError(NO_AUTH)
     return node
@@ -147,6 +150,30 @@ def _generated_node(client: ReadingClient, path: bytes) -> Znode:
     if path != LISTENERS or client.service.options.listeners is None:
         raise ReadError(NO_NODE)
     return Znode(client.service.options.listeners, READ_ACL, 0, 0, 0, 0)
+
+
+def _lock_report(client: ReadingClient, path: bytes) -> Znode:
+    """Return the virtual znode with the lock-delays or the losses of the path above it (protocols/lock_delay.py)."""
+    if not is_valid(path):
+        raise ReadError(NO_NODE)
+    locks = client.service.machine.tree.locks
+    subject = path.rpartition(b"/")[0] or ROOT
+    if not _may_inspect(client, subject):
+        raise ReadError(NO_AUTH)
+    if path.endswith(LOCK_LOSSES):
+        data = msgspec.json.encode(locks.losses.get(subject, ()))
+    else:
+        applied = locks.prefix_of(subject)
+        below = subject.rstrip(b"/") + b"/"
+        shown = [each for each in locks.delays_ms if each == applied or (each.startswith(below) and _may_inspect(client, each))]
+        data = msgspec.json.encode([LockDelay(each.decode(), locks.delays_ms[each]) for each in sorted(shown)])
+    return Znode(data, READ_ACL, 0, 0, 0, 0)
+
+
+def _may_inspect(client: ReadingClient, path: bytes) -> bool:
+    """Return whether the client may read `path`. If there is no such znode, the ACL of the nearest one above it decides."""
+    has_grant = client.has_read_grant is None or client.has_read_grant(path)
+    return has_grant and _may_read(client, client.service.machine.tree.nearest(path))
 
 
 def _may_read(client: ReadingClient, node: Znode) -> bool:
