@@ -26,6 +26,7 @@ from loggos import connect
 from loggos.app.backup.repository import Repository
 from loggos.app.ports import KAFKA
 from loggos.base.users import process_user
+from loggos.client import lock_admin
 from loggos.client.admin_api import AdminClient
 from loggos.security.grants import Operation, ResourceType
 from loggos.security.profile import load_profile
@@ -182,6 +183,7 @@ def backed_up(tmp_path_factory):
         send(cluster, "plain", [b"d"])
         webhdfs(cluster, "PUT", "/later", "CREATE", b"second")
         client.create("/lock", ephemeral=True)
+        lock_admin.set_delay(client, "/locks", 0.5)
         undecided = transactional(cluster, "undecided")
         write_to_all(undecided, b"undecided")
         with transactional_load(cluster, committed), connect(cluster.zookeeper) as holder, holder.lock("/locks/one"):
@@ -196,6 +198,8 @@ def backed_up(tmp_path_factory):
 def check_contents(cluster, backed_up):
     with zookeeper(cluster) as client:
         assert set(client.get_children("/")) - {"locks"} == {"private", "zookeeper"}  # empty containers are deleted in time
+        assert lock_admin.list_delays(client) == [lock_admin.LockDelay("/locks", 500)]
+        assert [(loss.reason, loss.delay_ms) for loss in lock_admin.last_losses(client, "/locks/one")] == [("expired", 500)]
         with pytest.raises(NoAuthError):
             client.get("/private")
         client.add_auth("digest", "ann:pw")
