@@ -39,6 +39,7 @@ COMMANDS: Final = (
     Command("backup", _CLUSTER, "Back up the cluster, and verify and prune its backups.", "loggos.cli.backup:backup_app"),
     Command("restore", _CLUSTER, "Start a new cluster from a backup.", "loggos.cli.backup:restore"),
     Command("znode", _DATA, "Read, write and watch znodes (ZooKeeper).", "loggos.cli.znode:znode_app"),
+    Command("lock", _DATA, "Run a command under a lock, and inspect and break locks.", "loggos.cli.lock.app:lock_app"),
     Command("topic", _DATA, "Manage topics, and send and read records (Kafka).", "loggos.cli.topic:topic_app"),
     Command("group", _DATA, "Manage consumer groups and their offsets (Kafka).", "loggos.cli.topic:group_app"),
     Command("fs", _DATA, "Manage files, with the commands of `hdfs dfs`.", "loggos.cli.fs.main:fs_app"),

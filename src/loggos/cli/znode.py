@@ -52,7 +52,7 @@ _REJECTIONS: Final = {
 }
 
 
-def _connection_string(cluster: str) -> str:
+def connection_string(cluster: str) -> str:
     """Return a value of --cluster in the strict form that kazoo parses. Raises ConfigError if it is invalid."""
     if "://" in cluster:  # kazoo would take the scheme for a host, and the rest for a chroot
         raise ConfigError(f"the address {cluster!r} is not host:port: write for example {DEFAULT_CLUSTER}")
@@ -63,21 +63,27 @@ def _connection_string(cluster: str) -> str:
     return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in targets) + slash + chroot
 
 
-@contextmanager
-def _session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
-    """Yield a connected ZooKeeper client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
-    check_path(path)
+def digest_auth(auth: str) -> list[tuple[str, str]]:
+    """Return a value of --auth as kazoo's credentials. Raises ConfigError if it is invalid."""
     if auth and ":" not in auth:
         raise ConfigError("--auth is not USER:PASSWORD")
     if os.fsencode(auth).decode("utf-8", "replace") != auth:  # kazoo's connection thread would die of it
         raise ConfigError("--auth is not valid UTF-8")
-    hosts = _connection_string(cluster)
+    return [("digest", auth)] if auth else []
+
+
+@contextmanager
+def zookeeper_session(cluster: str, auth: str, action: str, path: str) -> Iterator[KazooClient]:
+    """Yield a connected ZooKeeper client, and turn its errors into messages of the form "cannot ACTION znode PATH: reason"."""
+    check_path(path)
+    digests = digest_auth(auth)
+    hosts = connection_string(cluster)
     require_cluster(hosts)
     warnings.filterwarnings("ignore", "No chroot path exists")  # the first request reports that as a missing znode
     silent = logging.Logger("loggos.cli.znode", logging.CRITICAL + 1)
     profile = current_profile()
     options = kazoo_options(profile) if profile is not None else {"auth_data": task_auth(hosts)}
-    options["auth_data"] += [("digest", auth)] if auth else []
+    options["auth_data"] += digests
     client = KazooClient(hosts, logger=silent, **options)
     states: list[str] = []  # after a rejection, kazoo reports only that it is closed
     client.add_listener(lambda _: states.append(client.client_state))
@@ -136,7 +142,7 @@ def list_children(
 
     Example: loggos znode ls /app
     """
-    with _session(cluster, auth, "read", path) as client:
+    with zookeeper_session(cluster, auth, "read", path) as client:
         children = sorted(client.get_children(path))
     for line in [json.dumps({"path": path, "children": children})] if as_json else children:
         print(line)
@@ -150,7 +156,7 @@ def get_value(path: ZnodePath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: A
 
     Example: loggos znode get /app/config
     """
-    with _session(cluster, auth, "read", path) as client:
+    with zookeeper_session(cluster, auth, "read", path) as client:
         data, stat = client.get(path)
     if as_json:
         print(json.dumps({"path": path, **bytes_fields("value", data), **_stat_fields(stat)}))
@@ -177,7 +183,7 @@ def set_value(
     Example: loggos znode set /app/config blue --version 0
     """
     data = _read_value(value)
-    with _session(cluster, auth, "set", path) as client:
+    with zookeeper_session(cluster, auth, "set", path) as client:
         stat = client.set(path, data, _ANY_VERSION if version is None else version)
     if as_json:
         print(json.dumps({"path": path, **_stat_fields(stat)}))
@@ -198,7 +204,7 @@ def create(
     Example: loggos znode create --parents /app/config green
     """
     data = _read_value(value)
-    with _session(cluster, auth, "create", path) as client:
+    with zookeeper_session(cluster, auth, "create", path) as client:
         try:
             created = client.create(path, data, sequence=sequential, makepath=parents)
         except exceptions.NoNodeError:
@@ -224,7 +230,7 @@ def remove(
         raise ConfigError("the root znode cannot be deleted: name a znode below it")
     if recursive and version is not None:
         raise ConfigError("--version cannot guard a recursive delete, which is not atomic: give only one of the two")
-    with _session(cluster, auth, "delete", path) as client:
+    with zookeeper_session(cluster, auth, "delete", path) as client:
         descendants = [each for each, depth, _ in walk(client, path) if depth] if recursive else []
         deleted = 1
         for descendant in reversed(descendants):
@@ -248,7 +254,7 @@ def tree(
 
     Example: loggos znode tree /app --depth 2
     """
-    with _session(cluster, auth, "read", path) as client:
+    with zookeeper_session(cluster, auth, "read", path) as client:
         found = list(walk(client, path, depth))
     if as_json:
         unreadable = [each for each, _, is_readable in found if not is_readable]
@@ -328,7 +334,7 @@ def watch(
 
     Example: loggos znode watch /app/config --json
     """
-    with _session(cluster, auth, "read", path) as client:
+    with zookeeper_session(cluster, auth, "read", path) as client:
         for change in islice(_changes(client, path), None if count is None else count + 1):
             key = "children" if change["event"] == "children" else "value"
             detail = f" {json.dumps(change[key], ensure_ascii=False)}" if key in change else ""

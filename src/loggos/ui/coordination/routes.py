@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from loggos.ui.area import Area
-from loggos.ui.coordination import actions, locks, sessions, znodes
+from loggos.ui.coordination import actions, deadlocks, lock_actions, locks, sessions, znodes
 
 AREA = Area(
     pages={
@@ -13,5 +13,14 @@ AREA = Area(
         "/sessions": sessions.list_sessions,
         "/sessions/show": sessions.show_session,
     },
-    actions={"create-znode": actions.CreateZnode, "set-znode": actions.SetZnode, "delete-znode": actions.DeleteZnode},
+    actions={
+        "create-znode": actions.CreateZnode,
+        "set-znode": actions.SetZnode,
+        "delete-znode": actions.DeleteZnode,
+        "break-lock": lock_actions.BreakLock,
+        "end-lock-delay": lock_actions.EndLockDelay,
+        "set-lock-delay": lock_actions.SetLockDelay,
+        "remove-lock-delay": lock_actions.RemoveLockDelay,
+    },
+    problems=deadlocks.problems,
 )

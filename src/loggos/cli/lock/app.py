@@ -1,0 +1,276 @@
+"""The commands of `loggos lock`."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, redirect_stdout
+from typing import Annotated, Any
+
+import msgspec
+from typer import Argument, Exit, Option
+
+from loggos.base.errors import ClientError, ConfigError
+from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
+from loggos.cli.fleet.text import one_line, table
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, choice_option, command_group
+from loggos.cli.lock import output
+from loggos.cli.lock.holder import exit_on_signals, run_and_release
+from loggos.cli.lock.reader import LockReader, Report, read_lock
+from loggos.cli.lock.supervisor import Supervisor
+from loggos.cli.probe import require_cluster
+from loggos.cli.znode import Auth, connection_string, digest_auth, zookeeper_session
+from loggos.client.cluster import Cluster, checked_path, connect
+from loggos.client.errors import LockTimeout, QueueMixed, Refused, Unreachable
+from loggos.client.lock_admin import break_lock, list_delays, set_delay
+from loggos.client.lock_deadlocks import lasting_deadlocks
+from loggos.client.lock_inspection import QueueEntry
+from loggos.client.locking.node_names import EXCLUSIVE_NAMINGS
+from loggos.client.locking.sequencer import parse_sequencer
+from loggos.client.znodes import check_path
+
+lock_app = command_group("Run a command under a lock, and inspect and break locks.")
+
+LockPath = Annotated[str, Argument(metavar="PATH", help="Absolute path of the lock")]
+Prefix = Annotated[str, Argument(metavar="PREFIX", help="The locks at and below this path")]
+
+
+def _normalized(path: str) -> str:
+    check_path(path)
+    return "/" + "/".join(filter(None, path.split("/")))
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _print_json(fields: dict[str, Any]) -> None:
+    print(json.dumps(msgspec.to_builtins(fields)))
+
+
+@contextmanager
+def _connected(cluster: str, auth: str, **options: Any) -> Iterator[Cluster]:
+    digests = digest_auth(auth)
+    hosts = connection_string(cluster)
+    require_cluster(hosts)
+    try:
+        with connect(hosts, auth=digests, **options) as client:
+            yield client
+    except (Refused, QueueMixed) as error:
+        raise CommandError(Situation.REJECTED, str(error).replace("use names=", "use --names ")) from None
+
+
+def _read_report(path: str, cluster: str, auth: str) -> Report:
+    with zookeeper_session(cluster, auth, "read", path) as client:
+        return LockReader(client, cluster, auth).report(_normalized(path))
+
+
+@lock_app.command("run")
+def run(
+    path: LockPath,
+    command: Annotated[list[str], Argument(metavar="COMMAND", help="The program and its arguments, after --")],
+    shared: Annotated[bool, Option("--shared", "-s", help="Take a read lock, which other readers may hold too")] = False,
+    timeout: Annotated[float | None, Option("--timeout", "-w", min=0, help="Seconds to wait [default: no limit]")] = None,
+    nonblock: Annotated[bool, Option("--nonblock", "-n", help="Do not wait for the lock")] = False,
+    conflict_code: Annotated[int, Option("--conflict-exit-code", "-E", min=0, max=255, help="Exit code if the lock is busy")] = 1,
+    session_timeout: Annotated[int, Option(min=1, max=3600, help="Seconds after which a dead holder loses the lock")] = 10,
+    identifier: Annotated[str | None, Option(help="The holder's name for other clients [default: HOST:PID]")] = None,
+    names: Annotated[str, choice_option(list(EXCLUSIVE_NAMINGS), "The library whose locks share the path")] = "kazoo",
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: Annotated[bool, Option("--json", help="Print the outcome as JSON on standard error")] = False,
+) -> None:
+    """Run a command while holding a lock, like flock across machines.
+
+    The command gets the standard streams and signals, and the variables LOGGOS_LOCK_TOKEN, LOGGOS_LOCK_SEQUENCER and
+    LOGGOS_LOCK_ZNODE. Its exit code is passed on. If the lock is lost, the command and its children get SIGTERM and then SIGKILL,
+    and the exit code is 1. They are also stopped if this process is killed.
+
+    Example: loggos lock run /locks/report --timeout 60 -- make report
+    """
+    path = checked_path(_normalized(path))
+    if nonblock and timeout is not None:
+        raise ConfigError("--nonblock means --timeout 0: give only one of the two")
+    with closing(Supervisor()) as supervisor:
+        exit_on_signals()
+        with _connected(cluster, auth, timeout=session_timeout, identifier=identifier) as client:
+            lock = client.read_lock(path, names=names) if shared else client.lock(path, names=names)
+            try:
+                held = lock.acquire(timeout=0 if nonblock else timeout)
+            except Unreachable:
+                raise
+            except LockTimeout as busy:
+                raise _end_run("busy", conflict_code, None, str(busy), as_json=as_json) from None
+            code, error = run_and_release(supervisor, held, command, client.session_timeout_s)
+    if code is None:
+        raise _end_run("lost", ExitCode.FAILED, held.token, error, as_json=as_json)
+    raise _end_run("exited", code, held.token, error, as_json=as_json)
+
+
+def _end_run(outcome: str, code: int, token: int | None, error: str, *, as_json: bool) -> Exit:
+    """Report the end of `lock run` on standard error, because standard output is the command's."""
+    if as_json:
+        print(json.dumps({"outcome": outcome, "exit_code": code, "token": token, "error": error}), file=sys.stderr)
+    elif error and code:  # with `-E 0`, a busy lock is expected, and cron would mail the message
+        warn(error)
+    return Exit(code)
+
+
+@lock_app.command("ls")
+def list_locks(
+    prefix: Prefix = "/", cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False
+) -> None:
+    """List the locks, semaphores and elections in use, and the deadlocks among them.
+
+    Example: loggos lock ls /locks
+    """
+    with zookeeper_session(cluster, auth, "read", prefix) as client:
+        reader = LockReader(client, cluster, auth)
+        locks, is_complete = reader.locks_below(_normalized(prefix))
+        deadlocks = lasting_deadlocks(locks, reader.describe)
+    if as_json:
+        _print_json({"locks": [output.lock_fields(each) for each in locks], "deadlocks": deadlocks, "is_complete": is_complete})
+    elif locks:
+        print(*output.listing(locks, deadlocks, _now_ms()), sep="\n")
+    else:
+        print(one_line(f"No lock that you may read is in use under {prefix}."))
+
+
+@lock_app.command("show")
+def show(path: LockPath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+    """Show a lock's holders and waiters, its lock-delay and its last losses.
+
+    Example: loggos lock show /locks/report
+    """
+    report = _read_report(path, cluster, auth)
+    if as_json:
+        _print_json(output.report_fields(report))
+    else:
+        print(*output.details(report, _now_ms()), sep="\n")
+
+
+@lock_app.command("why")
+def why(path: LockPath, cluster: ClusterOption = DEFAULT_CLUSTER, auth: Auth = "", as_json: JsonOption = False) -> None:
+    """Explain why a lock is not granted, and why it was last lost.
+
+    Example: loggos lock why /locks/report
+    """
+    report = _read_report(path, cluster, auth)
+    sentences = list(output.explanation(report, _now_ms()))
+    if as_json:
+        _print_json({**output.report_fields(report), "explanation": sentences})
+    else:
+        print(*map(one_line, sentences), sep="\n")
+
+
+@lock_app.command("break")
+def break_holders(
+    path: LockPath,
+    token: Annotated[int | None, Option(min=0, help="Remove only the holder with this token; 0 only ends a delay")] = None,
+    yes: YesOption = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Take a lock from its holders, or end its running lock-delay.
+
+    The next waiter gets the lock at once, while the former holder may still run.
+
+    Example: loggos lock break /locks/report --token 42
+    """
+    path = _normalized(path)
+    with zookeeper_session(cluster, auth, "break the lock at", path) as client:
+        lock = read_lock(client, path)
+        if lock.kind == "semaphore":
+            raise ConfigError(f"{path} is a semaphore: find a lease with `loggos lock show --json`, and use `loggos znode rm`")
+        if yes:
+            broken = break_lock(client, path, token)
+        else:
+            tokens = _confirm_break(path, [each for each in lock.holders if token in (None, each.token)])
+            broken = [holder for each in tokens for holder in break_lock(client, path, each)]
+    if not broken:
+        which = "to remove" if token is None else f"with the token {token}"
+        raise CommandError(Situation.NOT_FOUND, f"the lock at {path} has no holder {which}. See `loggos lock show`")
+    if as_json:
+        _print_json({"path": path, "broken": [each._asdict() for each in broken]})
+        return
+    for each in broken:
+        taken = f"Took {path} from {each.identifier or 'its holder'} (token {each.token})."
+        print(one_line(f"Ended the lock-delay of {path}." if each.is_placeholder else taken))
+
+
+def _confirm_break(path: str, holders: Sequence[QueueEntry]) -> list[int]:
+    """Ask the user, and return the holders' tokens, so that a client that gets the lock during the prompt keeps it."""
+    from loggos.cli.recover import confirm
+
+    labels = ", ".join(each.label for each in holders)
+    warning = one_line(f"This removes {labels} from {path}. The next waiter gets the lock while the former holder may still run.")
+    with redirect_stdout(sys.stderr):  # standard output may be JSON
+        if holders and not confirm(warning, yes=False):
+            raise CommandError(Situation.REJECTED, "nothing was changed")
+    return sorted({each.token for each in holders if each.token is not None})
+
+
+@lock_app.command("delay")
+def delay(
+    prefix: Prefix = "/",
+    seconds: Annotated[float | None, Argument(metavar="SECONDS", help="The delay to set; 0 exempts the prefix")] = None,
+    remove: Annotated[bool, Option("--remove", help="Remove the setting of this prefix")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Set, remove or list lock-delays.
+
+    After a holder's session expires, its lock is not granted until the delay has passed. The longest prefix with a setting
+    applies. Without SECONDS, the command lists the settings that affect the prefix.
+
+    Example: loggos lock delay /locks 30
+    """
+    if remove and seconds is not None:
+        raise ConfigError("--remove takes no SECONDS: give only one of the two")
+    prefix = _normalized(prefix)
+    is_change = remove or seconds is not None
+    with zookeeper_session(cluster, auth, "set the lock-delay of" if is_change else "read", prefix) as client:
+        try:
+            if is_change:
+                set_delay(client, prefix, seconds)
+            delays = [] if is_change else list_delays(client, prefix)
+        except ClientError as error:
+            raise CommandError(Situation.REJECTED, str(error)) from None
+    if as_json:
+        _print_json({"prefix": prefix, "seconds": seconds} if is_change else {"delays": delays})
+    elif seconds is not None:
+        print(one_line(f"Set the lock-delay of {prefix} to {seconds:g} s."))
+    elif delays:
+        print(*table(("prefix", "delay"), [(each.prefix, f"{each.delay_ms / 1000:g} s") for each in delays]), sep="\n")
+    else:
+        print(one_line(f"No lock-delay is set on {prefix}."))
+
+
+@lock_app.command("check")
+def check(
+    sequencer: Annotated[str, Argument(metavar="SEQUENCER", help="The sequencer that a holder has passed on")],
+    path: Annotated[str | None, Option("--path", metavar="PATH", help="Accept only the lock at this path")] = None,
+    exclusive: Annotated[bool, Option("--exclusive", help="Do not accept a read lock")] = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    auth: Auth = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Check that a sequencer's holder still holds its lock. If not, the exit code is 1.
+
+    Example: loggos lock check $LOGGOS_LOCK_SEQUENCER
+    """
+    parsed = parse_sequencer(sequencer)
+    if parsed is None:
+        raise ConfigError("the argument is not a sequencer: pass $LOGGOS_LOCK_SEQUENCER or `held.sequencer` unchanged")
+    with _connected(cluster, auth) as client:
+        is_valid = client.check_sequencer(sequencer, path=path, mode="exclusive" if exclusive else None)
+    if as_json:
+        _print_json({"is_valid": is_valid, "path": parsed.lock_path, "mode": parsed.mode, "token": parsed.token})
+    else:
+        print(one_line(f"{'valid' if is_valid else 'not valid'}: {parsed.mode} lock at {parsed.lock_path}, token {parsed.token}"))
+    if not is_valid:
+        raise Exit(Situation.NEGATIVE_RESULT.exit_code)

@@ -1,0 +1,146 @@
+"""The process between `loggos lock run` and its command, which stops the command when the lock is no longer confirmed.
+
+`lock run` has the session, and keeps sending the time until which it certainly holds the lock. The supervisor stops the command
+when that time passes or the connection closes, so it does not matter whether `lock run` is cut off, suspended or killed.
+
+- The command stays in the caller's process group, so the terminal and job control work as usual. The supervisor leaves the group,
+  so that neither Ctrl-Z nor a SIGKILL for the group reaches it.
+- The supervisor is a subreaper, so even a daemon stays its descendant. It reports the outcome once it has none left.
+- `lock run` is a subreaper too, and stops the command itself if the supervisor is killed.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from multiprocessing import get_context
+from multiprocessing.connection import Connection, wait
+from typing import Final, NamedTuple
+
+from loggos.client.timeouts import now_s
+from loggos.fleet.runner import kernel
+from loggos.fleet.runner.processes import descendants, reap, send_signal
+
+POLL_S: Final = 0.1  # far below the shortest time between SIGTERM and SIGKILL, which is 0.67 s at the default tick
+SIGNALS_PER_READ: Final = 64
+_STOP_POLL_S: Final = 0.02  # the next holder waits for this
+_FORWARDED: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+_NOT_EXECUTABLE: Final = 126  # these two are the shell's exit codes
+_NOT_FOUND: Final = 127
+
+
+class Start(NamedTuple):
+    """Starts the command with additional environment `variables`. `kill_after_s` is the time from SIGTERM to SIGKILL."""
+
+    command: Sequence[str]
+    variables: Mapping[str, str]
+    held_until_s: float
+    kill_after_s: float
+
+
+class Renewal(NamedTuple):
+    """Moves the time at which the command is stopped, and carries the numbers of signals to pass on."""
+
+    held_until_s: float
+    signals: Sequence[int] = ()
+
+
+class Outcome(NamedTuple):
+    """How the command ended. `exit_code` is as in a shell, or None if the command had to be stopped."""
+
+    exit_code: int | None
+    error: str = ""
+
+
+def forwarded_signals() -> list[signal.Signals]:
+    """Return the signals to pass on. Those that are ignored, as under nohup, stay ignored for the command."""
+    return [number for number in _FORWARDED if signal.getsignal(number) != signal.SIG_IGN]
+
+
+class Supervisor:
+    """The handle by which `lock run` uses its supervisor. Creating it forks, so it must precede every thread and connection."""
+
+    def __init__(self) -> None:
+        kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
+        self._unrelated = [each.pid for each in descendants(os.getpid())]  # a shell's `exec` leaves its children to us
+        context = get_context("fork")
+        self.connection, other_end = context.Pipe()
+        self._process = context.Process(target=_serve, args=(other_end, self.connection))
+        self._process.start()
+        other_end.close()
+
+    def send(self, message: Start | Renewal) -> None:
+        """Send a message. If the supervisor has ended, `outcome` gives the reason."""
+        with suppress(ConnectionError):
+            self.connection.send(message)
+
+    def outcome(self, kill_after_s: float) -> Outcome:
+        """Wait until the command and all its descendants have ended."""
+        try:
+            outcome: Outcome = self.connection.recv()
+        except (EOFError, ConnectionError):
+            self._process.join()
+            _stop_descendants(now_s() + kill_after_s, self._unrelated)
+            return Outcome(None, "the command was stopped, because its supervising process was killed: run it again")
+        return outcome
+
+    def close(self) -> None:
+        """Stop the command if it runs, and wait for the supervisor to exit."""
+        self.connection.close()
+        self._process.join()
+
+
+def _serve(connection: Connection, parents_end: Connection) -> None:
+    parents_end.close()
+    kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
+    wakeups = kernel.signal_pipe(signal.SIGCHLD, *forwarded_signals())
+    with suppress(EOFError, ConnectionError):  # `lock run` has ended, so there is no process to report to
+        connection.send(_supervise(connection.recv(), connection, wakeups))
+
+
+def _supervise(start: Start, connection: Connection, wakeups: int) -> Outcome:
+    held_until_s = start.held_until_s
+    if now_s() >= held_until_s:
+        return Outcome(None)
+    die_with_parent = partial(kernel.prctl, kernel.PR_SET_PDEATHSIG, signal.SIGKILL)
+    try:
+        command = subprocess.Popen(
+            start.command, env={**os.environ, **start.variables}, close_fds=False, preexec_fn=die_with_parent
+        )
+    except OSError as error:
+        code = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
+        return Outcome(code, f"cannot run {start.command[0]!r}: {error.strerror}. Check its path and its permissions")
+    try:
+        os.setsid()
+        while command.pid not in (exited := reap()[0]):
+            if wakeups in wait([connection, wakeups], POLL_S):
+                os.read(wakeups, SIGNALS_PER_READ)
+            while connection.poll():
+                held_until_s, signals = connection.recv()
+                for number in signals:
+                    os.kill(command.pid, number)
+            if now_s() >= held_until_s:
+                return Outcome(None)
+        code = exited[command.pid]
+        return Outcome(code if code >= 0 else 128 - code)
+    finally:
+        _stop_descendants(min(now_s(), held_until_s) + start.kill_after_s)
+
+
+def _stop_descendants(kill_at_s: float, excluded: Collection[int] = ()) -> None:
+    """Send SIGTERM to all descendants, and SIGKILL from the time `kill_at_s` on. Return when none is left."""
+    for process in descendants(os.getpid(), excluded):
+        send_signal(process, signal.SIGTERM)
+    while reap()[1]:
+        remaining = descendants(os.getpid(), excluded)
+        if excluded and not remaining:
+            return
+        if now_s() >= kill_at_s:
+            for process in remaining:
+                send_signal(process, signal.SIGKILL)
+        time.sleep(_STOP_POLL_S)

@@ -1,0 +1,253 @@
+"""`loggos lock`, as processes against a real cluster."""
+
+import json
+import os
+import pty
+import re
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from subprocess import PIPE
+
+import psutil
+import pytest
+from kazoo.security import make_digest_acl
+
+from loggos import connect
+from loggos.client.admin_api import AdminClient, AdminError
+from loggos.testing import start_cluster
+from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, loggos_json
+from tests.fleet.running import is_alive, wait_for
+from tests.reserved_ports import free_ports
+
+pytestmark = pytest.mark.process
+
+# Ignores SIGTERM, and leaves an orphan in a session of its own. Both print their pids.
+STUBBORN = """
+import os, signal, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+if os.fork() == 0:
+    os.setsid()
+    if os.fork():
+        os._exit(0)
+os.write(1, b"%d\\n" % os.getpid())
+time.sleep(300)
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with start_cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def at(cluster):
+    return "--cluster", cluster.hosts
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.connect(timeout=40) as connected:
+        yield connected
+
+
+@contextmanager
+def started(*words):
+    command = [*LOGGOS, *words]
+    with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment(), start_new_session=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextmanager
+def stubborn_holder(path, *options):
+    with started("lock", "run", path, *options, "--", sys.executable, "-c", STUBBORN) as process:
+        yield process, [psutil.Process(int(process.stdout.readline())) for _ in range(2)]
+
+
+def enqueue(client, path, identifier):
+    """Join a lock's queue as kazoo does, without blocking."""
+    client.kazoo.create(f"{path}/{'a' * 32}__lock__", identifier.encode(), ephemeral=True, sequence=True, makepath=True)
+
+
+def test_run_passes_on_input_token_sequencer_and_exit_code(at, client):
+    script = 'sleep 300 & echo $! $LOGGOS_LOCK_TOKEN $LOGGOS_LOCK_SEQUENCER $LOGGOS_LOCK_ZNODE; read code; exit "$code"'
+    with started("lock", "run", "/run", *at, "--", "sh", "-c", script) as process:
+        pid, token, sequencer, znode = process.stdout.readline().decode().split()
+        left_behind = psutil.Process(int(pid))
+        assert client.kazoo.exists(znode).czxid == int(token)
+        expected = {"is_valid": True, "path": "/run", "mode": "exclusive", "token": int(token)}
+        assert loggos_json("lock", "check", sequencer, *at) == expected
+        assert process.communicate(b"7\n", DEADLINE_S) == (b"", b"")
+    assert process.returncode == 7
+    assert not is_alive(left_behind)
+    assert loggos("lock", "check", sequencer, *at, code=1).stdout.startswith(b"not valid")
+
+
+def test_readers_share_and_a_writer_gives_up(at, client):
+    with client.read_lock("/shared", identifier="reader"):
+        assert loggos("lock", "run", "/shared", "--shared", "-n", *at, "--", "echo", "ran").stdout == b"ran\n"
+        assert "held by 'reader'" in error_line("lock", "run", "/shared", "--nonblock", *at, "true", code=1)
+        busy = loggos("lock", "run", "/shared", "--timeout", "0.1", "-E", "75", "--json", *at, "echo", code=75)
+        assert (busy.stdout, json.loads(busy.stderr)["outcome"]) == (b"", "busy")
+
+
+def test_a_signal_reaches_the_command_and_ends_a_waiter(at, client):
+    with started("lock", "run", "/signal", *at, "--", "sh", "-c", "trap 'exit 9' TERM; echo; sleep 300 & wait") as holder:
+        holder.stdout.readline()
+        with started("lock", "run", "/signal", *at, "true") as waiter:
+            wait_for(lambda: len(client.kazoo.get_children("/signal")) == 2)
+            waiter.terminate()
+            assert waiter.wait(DEADLINE_S) == 128 + signal.SIGTERM
+        holder.terminate()
+        assert holder.wait(DEADLINE_S) == 9
+    assert not client.lock("/signal").locked()
+
+
+def test_breaking_a_lock_stops_its_command(at):
+    with stubborn_holder("/broken", *at, "--identifier", "job") as (process, family):
+        assert "no holder with the token 1" in error_line("lock", "break", "/broken", "--token", "1", "--yes", *at, code=1)
+        assert [each["identifier"] for each in loggos_json("lock", "break", "/broken", "--yes", *at)["broken"]] == ["job"]
+        assert process.wait(DEADLINE_S) == 1
+        assert not any(map(is_alive, family))
+        assert b"the command was stopped" in process.stderr.read()
+    assert b"it was broken by 127.0.0.1" in loggos("lock", "why", "/broken", *at).stdout
+
+
+def test_a_killed_holder_stops_its_command_and_starts_the_delay(at, client):
+    loggos("lock", "delay", "/delayed", "900", *at)
+    with stubborn_holder("/delayed/a", *at, "--session-timeout", "6") as (process, family):
+        process.kill()
+        wait_for(lambda: not any(map(is_alive, family)))
+    wait_for(lambda: client.kazoo.get_children("/delayed/a")[0].startswith("0" * 32))
+    report = loggos_json("lock", "why", "/delayed/a", *at)
+    assert (report["state"], report["holders"], report["delay"]) == ("delayed", [], {"prefix": "/delayed", "delay_ms": 900_000})
+    assert report["delay_ends_ms"] == report["losses"][0]["lost_ms"] + 900_000
+    assert "its session expired" in report["explanation"][1]
+    assert b"of delay left" in loggos("lock", "ls", "/delayed", *at).stdout
+    assert b"Ended the lock-delay" in loggos("lock", "break", "/delayed/a", "--token", "0", "--yes", *at).stdout
+    assert not client.lock("/delayed/a").locked()
+
+
+def check_inspection(hosts, address):
+    with connect(hosts, timeout=40) as first, connect(hosts, timeout=40) as second:
+        for client, path in ((first, "a"), (second, "b"), (first, "b"), (second, "a")):
+            enqueue(client, f"/cycle/{path}", "first" if client is first else "second\x1b[2J")
+        enqueue(first, "/cycles", "outside the prefix")
+        first.kazoo.Semaphore("/cycle/pool", "stock", max_leases=2).acquire()
+        found = loggos_json("lock", "ls", "/cycle", "--cluster", hosts)
+        assert [each["path"] for each in found["locks"]] == ["/cycle/a", "/cycle/b", "/cycle/pool"]
+        [holder] = found["locks"][0]["holders"]
+        assert (holder["identifier"], holder["session"], holder["client"]) == ("first", first.session_id, address)
+        assert (found["locks"][2]["leases"], len(found["deadlocks"])) == (2, 1)
+        shown = loggos("lock", "show", "/cycle/a", "--cluster", hosts).stdout.decode()
+        assert r"waiter 1  second\x1b[2J" in shown
+        assert r"first waits for /cycle/b, which second\x1b[2J holds" in shown
+
+
+def test_holders_waiters_and_deadlocks_are_shown(cluster):
+    check_inspection(cluster.hosts, "127.0.0.1")
+
+
+def test_a_chroot_is_walked(cluster, client):
+    client.kazoo.create("/chroot")
+    check_inspection(f"{cluster.hosts}/chroot", "")
+
+
+@pytest.mark.full
+def test_the_commands_need_no_admin_api(tmp_path):
+    peer, port, console = map(str, free_ports(3))
+    hosts = f"127.0.0.1:{port}"
+    ports = ("--voter", f"1=127.0.0.1:{peer}", "--zookeeper-port", port, "--console-port", console)
+    with started("node", "--id", "1", "--data", str(tmp_path), *ports), connect(hosts, connect_timeout=60) as client:
+        with pytest.raises(AdminError, match="is off"):
+            AdminClient([f"127.0.0.1:{console}"]).call("coordination/queues")
+        check_inspection(hosts, "")
+        at = ("--cluster", hosts)
+        loggos("lock", "delay", "/a", "1.5", *at)
+        assert loggos("lock", "delay", *at).stdout.split() == b"prefix delay /a 1.5 s".split()
+        enqueue(client, "/a", "holder")
+        loggos("lock", "break", "/a", "--yes", *at)
+        assert loggos_json("lock", "show", "/a", *at)["losses"][0]["reason"] == "broken"
+        loggos("lock", "delay", "/a", "--remove", *at)
+        assert loggos_json("lock", "delay", *at) == {"delays": []}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fault", ["suspended", "group-killed", "supervisor-killed"])
+def test_the_command_has_ended_when_the_successor_starts(at, client, fault):
+    with stubborn_holder(f"/{fault}", *at) as (process, family):
+        if fault == "suspended":
+            process.send_signal(signal.SIGSTOP)
+        elif fault == "group-killed":
+            os.killpg(process.pid, signal.SIGKILL)
+        else:
+            psutil.Process(process.pid).children()[0].kill()
+        with client.lock(f"/{fault}", timeout=DEADLINE_S):
+            assert not any(map(is_alive, family))
+        process.send_signal(signal.SIGCONT)
+        assert process.wait(DEADLINE_S) == (-signal.SIGKILL if fault == "group-killed" else 1)
+
+
+@pytest.mark.full
+def test_a_command_outlasts_the_session_timeout_but_not_an_outage(cluster, at):
+    with stubborn_holder("/outage", *at, "--session-timeout", "6") as (process, family), ExitStack() as cleanup:
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(8)
+        cleanup.callback(cluster.faults.heal)
+        cluster.faults.pause(1)
+        assert process.wait(DEADLINE_S) == 1
+        assert not any(map(is_alive, family))
+
+
+@pytest.mark.full
+def test_the_command_reads_the_terminal_and_gets_ctrl_c_once(at):
+    script = (
+        "import signal as s; s.pthread_sigmask(s.SIG_BLOCK, [2]); print(input().upper()); "
+        "s.sigwait([2]); exit(6 if s.sigtimedwait([2], 1) else 5)"
+    )
+    login = [sys.executable, "-c", "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"]
+    ours, terminal = pty.openpty()
+    words = [*login, *LOGGOS, "lock", "run", "/terminal", *at, "--", sys.executable, "-c", script]
+    with subprocess.Popen(words, stdin=terminal, env=environment()) as process, open(ours, "r+b", buffering=0) as keyboard:
+        os.close(terminal)
+        keyboard.write(b"typed\n")
+        assert [keyboard.readline(), keyboard.readline()] == [b"typed\r\n", b"TYPED\r\n"]
+        keyboard.write(b"\x03")
+        assert process.wait(DEADLINE_S) == 5
+
+
+@pytest.mark.full
+def test_errors_have_one_line_and_their_exit_code(at, client):
+    client.kazoo.create("/private", acl=[make_digest_acl("owner", "secret", all=True)])
+    for line, code, text in [
+        ("run /x no-such-program", 127, "cannot run"),
+        ("run /x /", 126, "cannot run"),
+        ("run x true", 2, "absolute"),
+        ("run /x -n -w 1 true", 2, "only one"),
+        ("run /x -w nan true", 2, "nan"),
+        ("run /private true", 1, "/private"),
+        ("show /private", 1, "ACL"),
+        ("delay /x nan", 2, "out of range"),
+        ("check nonsense", 2, "not a sequencer"),
+    ]:
+        assert text in error_line("lock", *line.split(), *at, code=code)
+    loggos("lock", "run", "/private", "--auth", "owner:secret", *at, "--", "sh", "-c", "kill $$", code=128 + signal.SIGTERM)
+    with client.lock("/kept"):
+        assert b"add --yes" in loggos("lock", "break", "/kept", *at, code=2).stderr
+    [unused] = free_ports(1)
+    assert "cannot connect" in error_line("lock", "run", "/x", "true", "--cluster", f"127.0.0.1:{unused}", code=3)
+
+
+@pytest.mark.full
+def test_the_guides_first_example(cluster):
+    example = re.search(r"```sh\n(.*?)```", (Path(__file__).parents[2] / "docs/guides/locks.md").read_text("utf-8"), re.S)[1]
+    script = f'loggos() {{ "{sys.executable}" -m loggos "$@"; }}\n{example}'
+    output = subprocess.check_output(["sh", "-ec", script], env=environment(LOGGOS_CLUSTER=cluster.hosts), text=True)
+    assert re.match(r"holding the lock with token \d+\n", output)
+    assert output.endswith("A lock-delay of 30 s is set on /locks.\n")
