@@ -223,12 +223,8 @@ class BaseHeld:
     async def _release(self, *, wait: bool = True) -> None:
         """Release the lock. With `wait`, first wait for the end of jeopardy, which shows whether the lock was held throughout."""
         self._check_not_forked()
-        if wait and self._session.grace_s:
-            try:
-                await self._wait_safe(None)
-            except BaseException:  # KeyboardInterrupt or cancellation, which must still release the lock
-                self.start_release()
-                raise
+        if wait:
+            await self._wait_before_release()
         reason = self._update_lost_reason(now_s())
         if reason is None and self._renewal is not None:
             reason = "it was released while in jeopardy"
@@ -244,6 +240,14 @@ class BaseHeld:
                 pass  # the watchdog retries the deletion
         if reason is not None:
             raise self._lost_error(reason)
+
+    async def _wait_before_release(self) -> None:
+        try:
+            if self._session.grace_s:
+                await self._wait_safe(None)
+        except BaseException:  # KeyboardInterrupt or cancellation, which must still release the lock
+            self.start_release()
+            raise
 
     def _check_not_forked(self) -> None:
         if self._session.is_inherited:
@@ -533,7 +537,7 @@ class AsyncHeld(BaseHeld):
     _task: asyncio.Task[Any] | None = None  # the task inside the `async with` block
     _cancelled: int | None = None  # set by a loss: the task's cancellation count before it
 
-    async def wait_safe(self, timeout: float | None = None) -> bool:
+    async def wait_safe(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109 - the same signature as for threads
         """Wait while the lock is in jeopardy, for at most `timeout` seconds, and return whether it is certainly held."""
         return await self._wait_safe(parse_timeout(timeout))
 

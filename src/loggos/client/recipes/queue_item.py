@@ -44,6 +44,7 @@ class BaseItem(BaseHeld, Generic[T]):
         Raises LockLost if this consumer's claim on the entry was lost, and OutcomeUnknown if another consumer may have deleted
         it.
         """
+        await self._wait_before_release()
         transaction = _BaseFinishTransaction(self._context.driver, self, self._entry, self._set_released)
         try:
             await transaction._commit()
