@@ -12,6 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import loggos
+from loggos.client.lock_admin import set_delay
+from loggos.client.locking.sequencer import Sequencer
 from loggos.testing import start_cluster
 from tests.client.in_loop import PATIENCE_S, in_loop
 from tests.client.test_lock import wait_until
@@ -82,6 +84,20 @@ def test_a_holder_that_alone_is_cut_off_is_in_jeopardy_before_it_is_replaced(con
             lock.release()
     assert [next_state(), next_state()] == ["jeopardy", "expired"]
     lock.close()
+
+
+@full
+def test_no_sequencer_is_valid_during_a_lock_delay(connect, proxy, path):
+    checker = connect()
+    held = connect(proxy.hosts, timeout_s=SESSION_S, grace=PATIENCE_S).lock(path).acquire()
+    set_delay(checker.kazoo, path, 60)
+    proxy.cut(refuse=True)
+    wait_until(lambda: not checker.check_sequencer(held.sequencer))
+    (name,) = checker.kazoo.get_children(path)
+    placeholder = f"{path}/{name}"
+    assert not checker.check_sequencer(Sequencer(placeholder, "exclusive", checker.kazoo.exists(placeholder).czxid).encode())
+    proxy.heal()
+    assert not held.wait_safe()
 
 
 @full

@@ -25,6 +25,7 @@ from loggos.client.connection.retry import with_retry
 from loggos.client.connection.server_errors import checked_path
 from loggos.client.locking.lock_node import is_unchanged
 from loggos.client.locking.node_names import is_session_owner, parse_node_name, predecessor
+from loggos.protocols.lock_delay import is_placeholder
 
 LockMode = Literal["exclusive", "shared"]
 # A path of 4,096 bytes fits. The bound keeps an oversized text from becoming a request for which the server drops the connection.
@@ -66,7 +67,7 @@ def parse_sequencer(text: object) -> Sequencer | None:
     except (ValueError, ClientError):
         return None
     parsed = parse_node_name(node_path.rpartition("/")[2])
-    if parsed is None:
+    if parsed is None or is_placeholder(node_path):
         return None
     # The znode's name determines the mode, so a text that claims another mode fails the comparison.
     sequencer = Sequencer(node_path, "shared" if parsed[0].shared else "exclusive", int(match[2]))
