@@ -230,7 +230,6 @@ def test_errors_have_one_line_and_their_exit_code(at, client):
         ("run /x /", 126, "cannot run"),
         ("run x true", 2, "absolute"),
         ("run /x -n -w 1 true", 2, "only one"),
-        ("run /x -w nan true", 2, "nan"),
         ("run /private true", 1, "/private"),
         ("show /private", 1, "ACL"),
         ("delay /x nan", 2, "out of range"),

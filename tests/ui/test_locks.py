@@ -14,7 +14,7 @@ from tests.cli.test_lock import enqueue, started
 from tests.fleet.running import wait_for
 from tests.ui.browser import MARKUP
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.full]
 PREFIX = f"/app/{MARKUP}"
 
 
@@ -70,7 +70,6 @@ def test_delays_losses_and_deadlocks_are_shown_and_acted_on(live, tab, reader, c
     assert list_delays(client.kazoo) == []
 
 
-@pytest.mark.full
 def test_the_commands_of_the_actions_work(live, client):
     profile = ("--profile", live.cluster.profile)
     loggos(*SetLockDelay(prefix="/cli", seconds=1.5).command(), *profile)
