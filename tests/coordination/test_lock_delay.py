@@ -13,13 +13,14 @@ from loggos.base.steps import run_steps
 from loggos.client.locking import node_names as names
 from loggos.coordination.acl import TASK
 from loggos.coordination.commands import encode_bind
-from loggos.coordination.lock_delay import QUEUE_EXAMINED_MAX
+from loggos.coordination.lock_delay import QUEUE_EXAMINED_MAX, LockLosses
 from loggos.coordination.lock_delay_timer import LockDelayTimer
 from loggos.coordination.lock_table import LOCKS_WITH_LOSSES_MAX, LOSSES_PER_LOCK_MAX
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.coordination.zookeeper import codec
 from loggos.protocols.lock_delay import DELAYS_MAX, is_placeholder, placeholder_ends_ms
 from loggos.security.grants import Operation
+from loggos.security.state_machine import RemoveUser
 from tests.coordination.kit import OPEN, Acl, Driver, auth, check, close, create, delete, set_acl, string
 from tests.coordination.raw_client import in_loop
 from tests.coordination.secured_kit import SecuredCell, grant
@@ -92,6 +93,47 @@ def test_every_contender_of_an_overlong_queue_counts_as_a_holder():
     contenders = [locks.join() for _ in range(QUEUE_EXAMINED_MAX)]
     locks.lose(locks.join(), contenders[0])
     assert len(locks.table.placeholders) == 2
+
+
+def test_a_queue_is_not_read_once_for_each_thread_of_a_lost_session():
+    examined = []
+
+    class Counting(LockLosses):
+        def is_holder(self, contender):
+            examined.append(contender)
+            return super().is_holder(contender)
+
+    locks = Locks()
+    locks.machine.operations.losses = Counting(locks.machine.tree)
+    first = locks.join(names.KAZOO_READ)
+    for number in range(1, 900):
+        marker = b"__lock__" if number == 600 else b"__rlock__"
+        first.client.run(create(b"/l/%032x%b" % (1000 - number, marker), flags=3))
+    locks.lose(first)
+    assert sorted(int(path[-10:]) for path in locks.table.placeholders) == list(range(600))
+    assert len(examined) < 20
+
+
+def test_a_downgraded_write_lock_is_delayed():
+    """CURATOR-621: the read lock takes the write lock's sequence number, so it is older by name than by czxid."""
+    locks = Locks()
+    holder = locks.join(names.CURATOR_WRITE)
+    waiter = locks.join(names.CURATOR_WRITE)
+    holder.client.run(create(holder.path.replace(b"WRIT", b"READ"), flags=1), delete(holder.path))
+    locks.lose(holder, waiter)
+    (path,) = locks.table.placeholders
+    assert path.endswith(b"__READ__0000000000")
+
+
+@in_loop
+async def test_a_session_that_the_server_ends_is_no_release():
+    cell = SecuredCell()
+    alice = await cell.signed_in("alice")
+    lock = alice.create(b"/alice/" + b"a" * 32 + b"__lock__", flags=3)
+    assert await alice.codes(alice.create(b"/alice"), alice.request(*set_delay(b"/alice", b"5000")), lock) == [0, 0, 0]
+    cell.change(RemoveUser("alice"))
+    assert (await cell.client(resumes=alice).connect()).session == 0
+    assert [(loss.reason, loss.delay_ms) for loss in cell.machine().tree.locks.placeholders.values()] == [("expired", 5000)]
 
 
 def test_a_release_or_a_close_is_no_loss():
@@ -177,6 +219,15 @@ def test_a_snapshot_has_the_table_as_it_was_at_its_start():
     assert restored.digest() == run_steps(restored.digest_steps()) == digest
     restored.tree.locks.delays_ms.clear()
     assert restored.digest() != digest
+
+
+def test_a_node_whose_snapshot_lacks_a_loss_agrees_with_one_that_replays_it():
+    locks = Locks()
+    locks.admin.run(set_delay(b"", b"none"))
+    locks.lose(locks.join())
+    replayed = [locks.machine.digest(), run_steps(locks.machine.digest_steps())]
+    del locks.table.losses[b"/l"]
+    assert replayed == [locks.machine.digest()] * 2
 
 
 def test_a_follower_keeps_its_count_as_the_leader_and_repeats_a_lost_proposal():

@@ -7,6 +7,7 @@ GUID, so that the holder cannot adopt it, and the czxid 0, which is no fencing t
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -17,14 +18,14 @@ from loggos.coordination.commands import CREATED, TreeEvent
 from loggos.coordination.lock_names import Contender, is_semaphore_gate, is_waiting, parse_contender
 from loggos.coordination.lock_table import LOCK_DELAY_LEVEL
 from loggos.coordination.sessions import Session
-from loggos.coordination.tree import Tree
+from loggos.coordination.tree import Tree, wrap_int32
 from loggos.coordination.zookeeper.codec import PERM_READ
 from loggos.protocols.lock_delay import PLACEHOLDER_OWNER, LockLoss, LossReason, placeholder_text
 
 if TYPE_CHECKING:
     from loggos.coordination.operations import ApplyContext
 
-QUEUE_EXAMINED_MAX: Final = 1_000  # a queue is read once for each lost contender, and all may expire together (safety rule 16)
+QUEUE_EXAMINED_MAX: Final = 1_000  # a queue is read for each lost session in it, and all may expire together (safety rule 16)
 IDENTIFIER_BYTES_MAX: Final = 200  # kept of a lost holder's data, which is usually "host:pid"
 
 
@@ -38,10 +39,7 @@ class LockLosses:
         """Handle the locks of a session that ends without having been closed."""
         if context.stamps.level < LOCK_DELAY_LEVEL:
             return
-        for path in sorted(session.ephemerals):
-            contender = parse_contender(path)
-            if contender is None or not self.is_holder(contender):
-                continue
+        for contender in self._holders_of(session):
             loss = self._describe(context, contender, reason)
             delay_ms = self.tree.locks.delay_ms_of(contender.lock)
             if delay_ms and contender.placeholder not in self.tree.nodes:
@@ -93,6 +91,18 @@ class LockLosses:
         loss = placeholders.pop(path)
         if self.tree.undo is not None:
             self.tree.undo.append((placeholders.update, ({path: loss},)))
+
+    def _holders_of(self, session: Session) -> list[Contender]:
+        """Return a session's contenders that hold their locks, in the same order on every node."""
+        groups: dict[tuple[bytes, bool], list[Contender]] = {}
+        for contender in filter(None, map(parse_contender, sorted(session.ephemerals))):
+            groups.setdefault((contender.lock, contender.is_shared), []).append(contender)
+        return [holder for group in groups.values() for holder in self._holders_among(group)]
+
+    def _holders_among(self, group: list[Contender]) -> list[Contender]:
+        """Return the holders among contenders of one lock and mode. They precede the waiters, so a binary search finds them."""
+        queue = sorted(group, key=lambda each: wrap_int32(each.sequence - group[0].sequence))
+        return queue[: bisect_left(queue, True, key=lambda each: not self.is_holder(each))]
 
     def _describe(self, context: ApplyContext, holder: Contender, reason: LossReason) -> LockLoss:
         node = self.tree.nodes[holder.path]

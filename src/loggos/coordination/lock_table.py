@@ -1,6 +1,7 @@
 """The replicated state of lock-delay: the settings, the delays that are running, and the latest losses of locks.
 
-The table is empty below feature level 5, and an empty table adds nothing to a snapshot or a digest.
+The table is empty below feature level 5, and an empty table adds nothing to a snapshot or a digest. The losses are in
+snapshots but not in digests: no command's result depends on them, so a node that lacks some has no reason to stop.
 """
 
 from __future__ import annotations
@@ -70,12 +71,12 @@ class LockTable:
             self.record(lock, loss)
         self.uncommitted.clear()
 
-    def encode(self) -> Iterator[bytes]:
+    def encode(self, *, with_losses: bool = True) -> Iterator[bytes]:
         """Return the records of the table as it is at this call. They are encoded on demand, and the table may change."""
         rows = chain(
             (_Delay(*item) for item in self.delays_ms.copy().items()),
             (_Placeholder(*item) for item in self.placeholders.copy().items()),
-            (_Losses(*item) for item in self.losses.copy().items()),
+            (_Losses(*item) for item in self.losses.copy().items()) if with_losses else (),
         )
         return map(msgspec.msgpack.encode, rows)
 

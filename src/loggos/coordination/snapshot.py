@@ -109,9 +109,9 @@ def encode_tasks(sessions: SessionTable) -> list[bytes]:
     return [bytes((_TASKS_KIND,)) + b"".join(map(_TASK.pack, sorted(sessions.tasks)))] if sessions.tasks else []
 
 
-def encode_locks(tree: Tree) -> Iterator[bytes]:
+def encode_locks(tree: Tree, *, with_losses: bool) -> Iterator[bytes]:
     """Return the snapshot records of the lock table as it is at this call."""
-    return (bytes((_LOCKS_KIND,)) + record for record in tree.locks.encode())
+    return (bytes((_LOCKS_KIND,)) + record for record in tree.locks.encode(with_losses=with_losses))
 
 
 def has_active_walk(tree: Tree) -> bool:
@@ -125,6 +125,8 @@ class StateWalk(ABC):
     Writes may continue meanwhile. By copy-on-write, the traversal sees the state as it was when this object was created.
     """
 
+    includes_losses = True  # of locks; see lock_table.py
+
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int) -> None:
         self._tree = tree
         self._sessions = sessions
@@ -135,7 +137,7 @@ class StateWalk(ABC):
         self._nodes = len(tree.nodes)
         self._session_ids = list(sessions)
         self._task_records = encode_tasks(sessions)
-        self._lock_records = encode_locks(tree)
+        self._lock_records = encode_locks(tree, with_losses=self.includes_losses)
         self._bytes = 0  # encoded in the current slice
         self._nodes_done = self._sessions_done = 0
         tree.copy_on_write = self.save_node
@@ -240,6 +242,8 @@ class SnapshotWalk(StateWalk):
 class DigestWalk(StateWalk):
     """An incremental traversal that computes the 64-bit checksum of all znodes and sessions, while writes continue."""
 
+    includes_losses = False
+
     def __init__(self, tree: Tree, sessions: SessionTable, slice_items: int = SCRUB_SLICE_ITEMS) -> None:
         super().__init__(tree, sessions, slice_items)
         self._total = 0
@@ -269,7 +273,7 @@ class DigestWalk(StateWalk):
 
 def digest(tree: Tree, sessions: SessionTable) -> int:
     """Return a checksum of the whole state: the sum of the 64-bit hashes of all znodes and sessions, in any order."""
-    total = sum(map(_hash, encode_tasks(sessions))) + sum(map(_hash, encode_locks(tree)))
+    total = sum(map(_hash, encode_tasks(sessions))) + sum(map(_hash, encode_locks(tree, with_losses=False)))
     for path, node in tree.nodes.items():
         total += _hash(encode_node(path, node))
     for session in sessions.values():

@@ -401,8 +401,8 @@ class CoordinationStateMachine:
             self.operations.authenticate(context, scheme, identity)
         return b""
 
-    def _do_close(self, context: ApplyContext) -> bytes:
-        self.operations.end_session(context, context.session)
+    def _do_close(self, context: ApplyContext, is_forced: bool) -> bytes:
+        self.operations.end_session(context, context.session, "expired" if is_forced else None)
         context.closed = True
         return b""
 

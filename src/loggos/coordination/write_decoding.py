@@ -43,8 +43,8 @@ def _auth(reader: Reader) -> Arguments:
     return reader.buffer(), reader.buffer()
 
 
-def _no_arguments(_: Reader) -> Arguments:
-    return ()
+def _close(reader: Reader) -> Arguments:
+    return (reader.remaining == codec.INT32.size and reader.int32() == codec.FORCED_CLOSE,)
 
 
 def _create_ttl(reader: Reader) -> Arguments:
@@ -60,7 +60,7 @@ DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {
     codec.OP_SET_ACL: _set_acl,
     codec.OP_CHECK: _path_version,
     codec.OP_AUTH: _auth,
-    codec.OP_CLOSE_SESSION: _no_arguments,
+    codec.OP_CLOSE_SESSION: _close,
 }
 # The operations that a multi may contain. createTTL is decoded only so that it can be rejected with an error of its own.
 _MULTI_DECODERS: Final[dict[int, Callable[[Reader], Arguments]]] = {

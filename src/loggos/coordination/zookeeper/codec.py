@@ -53,6 +53,7 @@ OP_ADD_WATCH: Final = 106
 OP_WHO_AM_I: Final = 107
 OP_CREATE_SESSION: Final = -10
 OP_CLOSE_SESSION: Final = -11
+FORCED_CLOSE: Final = 1  # the body (i32) of a closeSession that a server proposes; that of a client has no body
 OP_ERROR: Final = -1
 
 # The requests that go through the log. The server answers all others locally.

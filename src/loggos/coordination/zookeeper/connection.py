@@ -132,9 +132,12 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.unblock()
 
     def end_session(self, reply: bytes) -> None:
-        """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection."""
+        """Propose a closeSession to the replicated log. Once it is applied, send `reply` and close the connection.
+
+        The client has not asked for it, so its locks count as lost, not as released.
+        """
         self.state = ENDING
-        self._add_writes(codec.encode_request(0, codec.OP_CLOSE_SESSION), 1)
+        self._add_writes(codec.encode_request(0, codec.OP_CLOSE_SESSION, codec.INT32.pack(codec.FORCED_CLOSE)), 1)
         self._reply_overrides[self.sequence] = reply
 
     def _record_heartbeat(self) -> None:
