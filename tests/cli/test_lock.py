@@ -97,6 +97,11 @@ def test_readers_share_and_a_writer_gives_up(at, client):
         assert (busy.stdout, json.loads(busy.stderr)["outcome"]) == (b"", "busy")
 
 
+@pytest.mark.parametrize("command", ["echo -s text", "echo -n -- text"])
+def test_the_commands_options_are_not_taken_for_those_of_the_lock(at, command):
+    assert "put -- before" in error_line("lock", "run", "/options", *at, *command.split(), code=2)
+
+
 def test_a_signal_reaches_the_command_and_ends_a_waiter(at, client):
     with started("lock", "run", "/signal", *at, "--", "sh", "-c", "trap 'exit 9' TERM; echo; sleep 300 & wait") as holder:
         holder.stdout.readline()
@@ -235,12 +240,13 @@ def test_errors_have_one_line_and_their_exit_code(at, client):
         ("delay /x nan", 2, "out of range"),
         ("check nonsense", 2, "not a sequencer"),
     ]:
-        assert text in error_line("lock", *line.split(), *at, code=code)
+        name, *words = line.split()
+        assert text in error_line("lock", name, *at, *words, code=code)
     loggos("lock", "run", "/private", "--auth", "owner:secret", *at, "--", "sh", "-c", "kill $$", code=128 + signal.SIGTERM)
     with client.lock("/kept"):
         assert b"add --yes" in loggos("lock", "break", "/kept", *at, code=2).stderr
     [unused] = free_ports(1)
-    assert "cannot connect" in error_line("lock", "run", "/x", "true", "--cluster", f"127.0.0.1:{unused}", code=3)
+    assert "cannot connect" in error_line("lock", "run", "/x", "--cluster", f"127.0.0.1:{unused}", "true", code=3)
 
 
 @pytest.mark.full

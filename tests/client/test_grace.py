@@ -87,7 +87,7 @@ def test_a_holder_that_alone_is_cut_off_is_in_jeopardy_before_it_is_replaced(con
 
 
 @full
-def test_no_sequencer_is_valid_during_a_lock_delay(connect, proxy, path):
+def test_there_is_no_valid_sequencer_and_no_leader_during_a_lock_delay(connect, proxy, path):
     checker = connect()
     held = connect(proxy.hosts, timeout_s=SESSION_S, grace=PATIENCE_S).lock(path).acquire()
     set_delay(checker.kazoo, path, 60)
@@ -96,6 +96,8 @@ def test_no_sequencer_is_valid_during_a_lock_delay(connect, proxy, path):
     (name,) = checker.kazoo.get_children(path)
     placeholder = f"{path}/{name}"
     assert not checker.check_sequencer(Sequencer(placeholder, "exclusive", checker.kazoo.exists(placeholder).czxid).encode())
+    checker.kazoo.create(f"{path}/w__lock__", ephemeral=True, sequence=True)
+    assert checker.election(path).leader() is None
     proxy.heal()
     assert not held.wait_safe()
 
@@ -120,14 +122,15 @@ def test_a_callback_does_not_block_and_closing_ends_a_wait(proxy, path):
 
 
 @full
-def test_run_forever_continues_when_jeopardy_ends_the_loop_of_its_task(servers, hosts, path):
+@pytest.mark.parametrize("leads", [bool, lambda held: held.wait_safe(0.01)], ids=["bool", "wait_safe"])
+def test_run_forever_continues_when_jeopardy_ends_the_loop_of_its_task(servers, hosts, path, leads):
     terms = []
 
     def lead(leadership):
         terms.append(leadership.token)
         if len(terms) == 1:
             servers.faults.kill(1, 2, 3)
-            wait_until(lambda: not leadership)
+            wait_until(lambda: not leads(leadership))
             servers.faults.heal()
 
     with loggos.connect(hosts, **GRACE) as cluster:

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import msgspec
 from typer import Argument, Exit, Option
+from typer.core import TyperCommand
 
 from loggos.base.errors import ClientError, ConfigError
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
@@ -67,7 +68,21 @@ def _read_report(path: str, cluster: str, auth: str) -> Report:
         return LockReader(client, cluster, auth).report(_normalized(path))
 
 
-@lock_app.command("run")
+class _RunCommand(TyperCommand):
+    """Rejects options among the words of COMMAND. Otherwise `lock run PATH curl -s URL` would take a shared lock."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the command line. Raises ConfigError unless it ends with COMMAND, with none of its words removed."""
+        remaining = super().parse_args(ctx, list(args))
+        command = list(ctx.params.get("command") or ())
+        if not ctx.resilient_parsing and args[-len(command) :] != command:
+            raise ConfigError(
+                f"the options after {command[0]!r} are ambiguous: give those of `lock run` first, and put -- before the command"
+            )
+        return remaining
+
+
+@lock_app.command("run", cls=_RunCommand)
 def run(
     path: LockPath,
     command: Annotated[list[str], Argument(metavar="COMMAND", help="The program and its arguments, after --")],

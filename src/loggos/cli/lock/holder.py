@@ -13,7 +13,6 @@ from typing import Final
 from loggos.cli.lock.supervisor import POLL_S, SIGNALS_PER_READ, Outcome, Renewal, Start, Supervisor, forwarded_signals
 from loggos.client.errors import LockLost
 from loggos.client.locking.held import SAFE_SHARE, Held
-from loggos.client.timeouts import now_s
 from loggos.fleet.runner.kernel import signal_pipe
 
 _KILL_SHARE: Final = (1 - SAFE_SHARE) / 2  # of the session timeout: half the time from the loss to the earliest expiry
@@ -36,11 +35,11 @@ def run_and_release(supervisor: Supervisor, held: Held, command: Sequence[str], 
     kill_after_s = session_timeout_s * _KILL_SHARE
     signals = signal_pipe(*forwarded_signals())
     with closing(supervisor):
-        supervisor.send(Start(command, variables, _held_until_s(held, session_timeout_s), kill_after_s))
+        supervisor.send(Start(command, variables, held.safe_until_s(), kill_after_s))
         while supervisor.connection not in (ready := wait([supervisor.connection, signals], POLL_S)):
             received = os.read(signals, SIGNALS_PER_READ) if ready else b""
             forwarded = [number for number in received if not _is_from_keyboard(number)]
-            supervisor.send(Renewal(_held_until_s(held, session_timeout_s), forwarded))
+            supervisor.send(Renewal(held.safe_until_s(), forwarded))
         outcome = supervisor.outcome(kill_after_s)
     try:
         held.release()
@@ -50,13 +49,6 @@ def run_and_release(supervisor: Supervisor, held: Held, command: Sequence[str], 
     if outcome.exit_code is None and not outcome.error:
         return Outcome(None, "the command was stopped, because its lock was not confirmed in time: raise --session-timeout")
     return outcome
-
-
-def _held_until_s(held: Held, session_timeout_s: float) -> float:
-    """Return the time at which the lock is lost unless it is confirmed again. For a lost lock, that time has passed."""
-    is_held = held.held  # this also takes the latest heartbeat into account
-    deadline_s = held._confirmed_s + session_timeout_s * SAFE_SHARE
-    return deadline_s if is_held else min(deadline_s, now_s())
 
 
 def _is_from_keyboard(number: int) -> bool:

@@ -352,9 +352,15 @@ class BaseHeld:
             deadline_s = min(now_s() + limit_s, self._grace_end_s())
             with suppress(ConnectError):  # the session was closed, so the lock is lost
                 await self._state_changed.wait_for(lambda: self.state is not LockState.JEOPARDY, deadline_s)
-        return self.state is LockState.SAFE
+        return self.held
 
     # --- confirmation -----------------------------------------------------------------------------------------------------------
+
+    def safe_until_s(self) -> float:
+        """Internal: return the time until which the lock is safe without another confirmation. If it is not, that has passed."""
+        is_safe = self.state is LockState.SAFE  # this also takes the latest heartbeat into account
+        deadline_s = self._confirmed_s + self._session.timeout_s * SAFE_SHARE
+        return deadline_s if is_safe else min(deadline_s, now_s())
 
     def run_due_checks(self, time_s: float) -> float | None:
         """Internal: check at the time `time_s` whether the lock is lost, renew its watches, and send the periodic heartbeat.

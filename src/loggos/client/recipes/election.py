@@ -21,6 +21,7 @@ from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.locking.held import AsyncHeld, Held
 from loggos.client.recipes.lock import AsyncLock, BaseLock, Contender, Lock
 from loggos.client.timeouts import accepts_timeout_s, now_s
+from loggos.protocols.lock_delay import is_placeholder
 
 T = TypeVar("T")
 _LOGGER = logging.getLogger("loggos.client")
@@ -86,12 +87,14 @@ class Election:
                 check_can_requeue(self._lock, disconnects, error)
 
     def leader(self) -> Contender | None:
-        """Return the current leader, or None if there are no candidates."""
-        candidates = self.candidates()
-        return candidates[0] if candidates else None
+        """Return the current leader, or None if there are no candidates or a lock-delay is running."""
+        return _leader_among(self.candidates())
 
     def candidates(self) -> list[Contender]:
-        """Return the leader followed by the other candidates, in their order of succession."""
+        """Return the leader followed by the other candidates, in their order of succession.
+
+        During a lock-delay, a placeholder with the token 0 takes the leader's place.
+        """
         return self._lock.contenders()
 
 
@@ -143,13 +146,19 @@ class AsyncElection:
                 check_can_requeue(self._lock, disconnects, error)
 
     async def leader(self) -> Contender | None:
-        """Return the current leader, or None if there are no candidates."""
-        candidates = await self.candidates()
-        return candidates[0] if candidates else None
+        """Return the current leader, or None if there are no candidates or a lock-delay is running."""
+        return _leader_among(await self.candidates())
 
     async def candidates(self) -> list[Contender]:
-        """Return the leader followed by the other candidates, in their order of succession."""
+        """Return the leader followed by the other candidates, in their order of succession.
+
+        During a lock-delay, a placeholder with the token 0 takes the leader's place.
+        """
         return await self._lock.contenders()
+
+
+def _leader_among(candidates: list[Contender]) -> Contender | None:
+    return candidates[0] if candidates and not is_placeholder(candidates[0].path) else None
 
 
 def check_can_requeue(lock: BaseLock, disconnects: int, error: Exception) -> None:
