@@ -180,7 +180,7 @@ class Tree:
         self.locks = LockTable()
         self.epoch = 0
         self.copy_on_write: Callable[[bytes, Znode], None] | None = None
-        self.undo: list[tuple[Callable[..., None], tuple[Any, ...]]] | None = None
+        self.undo: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
 
     def add_reserved_nodes(self) -> None:
         """Add the root and the /zookeeper znodes. As in ZooKeeper, they do not increase their parent's cversion."""
