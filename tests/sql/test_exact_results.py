@@ -249,6 +249,24 @@ def test_json_columns_report_members_that_are_not_in_the_sample(servers, client,
     assert [warning.partition(" lacks ")[0] for warning in warnings] == ["geo in topics.zips", "geo in tables.zips"]
 
 
+def test_deep_arrays_are_lists_or_are_reported(servers, session, warnings):
+    write(servers, "shapes", [{"geometry": {"coordinates": [[[[9.5, 45.5]]]]}, "deep": [[[[[[[[1]]]]]]]]}])
+    query = "SELECT point[1] longitude, len(point) n FROM (SELECT geometry.coordinates[1][1][1] point FROM topics.shapes)"
+    assert session.table(query).to_pylist() == [{"longitude": 9.5, "n": 2}]
+    assert not warnings
+    session.table("SELECT deep FROM topics.shapes")
+    assert [warning.partition(",")[0] for warning in warnings] == ["deep[][][][][][][] in topics.shapes is JSON"]
+
+
+def test_asking_a_struct_for_its_keys_is_reported(servers, client, session, warnings):
+    write(servers, "labelled", [{"labels": {"gift": 1}}, {"labels": {"rush": 1}}])
+    sink(client, "labelled")
+    assert session.table("SELECT _offset FROM tables.labelled WHERE json_exists(raw_labels, 'gift')").num_rows == 1
+    assert not warnings
+    session.table("SELECT json_keys(labels) FROM topics.labelled; FROM tables.labelled WHERE json_exists(labels, 'gift')")
+    assert [text.partition(" is a struct")[0] for text in warnings] == ["labels in topics.labelled", "labels in tables.labelled"]
+
+
 def test_objects_that_a_query_does_not_name_are_extracted_separately(servers, rows):
     change = {"op": "u", "before": {"n": 1}, "after": {"n": 2}}
     named, others = JsonColumns("changes", [change], (), {"select", "after"}).extractions

@@ -20,7 +20,9 @@ from loggos.client.sql.statements import quote_name, quote_text
 MISFIT: Final = "loggos_misfit"  # takes a warning and the value, and returns true
 FIELDS_MAX: Final = 200  # the most frequent ones; every field costs time for every record
 STRUCT_FIELDS_MAX: Final = 32  # an object with more keys, most of them rare, is probably a map and stays JSON
-STRUCT_DEPTH_MAX: Final = 3  # deeper objects and arrays stay JSON, which bounds the recursion
+STRUCT_DEPTH_MAX: Final = 3  # deeper objects stay JSON, which bounds the recursion
+LIST_DEPTH_MAX: Final = 7  # likewise for arrays; enough for the points of a MultiPolygon in a GeoJSON FeatureCollection
+_KEY_FUNCTIONS: Final = ("json_keys", "json_exists", "json_each", "json_tree")  # They tell an absent member from a null one.
 _EXACT_DOUBLES: Final = 2**53  # below this, a double holds every integer
 _ITEM: Final = ""  # in a path, any item of an array; a field without a name gets no column
 _KINDS: Final[tuple[type, ...]] = (dict, list, float, bool, str)  # the earlier one wins a tie
@@ -146,14 +148,19 @@ class JsonColumns:
                 is_complete = f"list_has_all([{known}], json_keys(TRY_CAST({text} AS JSON)))"
                 report = self._report(text, path, "lacks the fields that are not in the sample")
                 is_object = f"CASE WHEN {is_object} THEN if({is_complete}, true, {report}) END"
+            if path[0].lower() in self._words and any(name in self._words for name in _KEY_FUNCTIONS):
+                has_all = f"len(json_keys(TRY_CAST({text} AS JSON))) >= {len(members)}"
+                report = self._report(text, path, "is a struct, which also has the keys that a record lacks")
+                is_object = f"CASE WHEN {is_object} THEN if({has_all}, true, {report}) END"
             return f"CASE WHEN {is_object} THEN struct_pack({packed}) {self._misfit(text, path, 'an object')} END"
         self._untyped[path] = keys
         return as_json(text)
 
     def _array(self, text: str, items: list[Any], path: tuple[str, ...]) -> str:
         """Return SQL for a list whose items have a type. As JSON they would be compared as text, with 9 after 10."""
-        if len(path) > STRUCT_DEPTH_MAX + 1:
-            return as_json(text)
+        if len(path) > LIST_DEPTH_MAX:
+            report = self._report(text, path, "is JSON, so its first item is [0] and len counts characters")
+            return f"CASE WHEN {report} THEN {as_json(text)} END"
         item = f"item{len(path)}"
         converted = self._expression(item, items, (*path, _ITEM))
         array = f"list_transform(json_extract_string({text}, '$[*]'), lambda {item}: {converted})"
