@@ -126,4 +126,5 @@ def test_table_names_every_recipe() -> None:
     rows = [line.split("|")[1] for line in PAGE.splitlines() if line.startswith("| `")]
     named = {name for row in rows for name in re.findall(r"`(\w+)\(", row)}
     for kind in (Cluster, AsyncCluster):
-        assert named == {name for name, member in vars(kind).items() if callable(member) and name[0] != "_"} - {"close"}
+        methods = {name for name, member in vars(kind).items() if callable(member) and name[0] != "_"}
+        assert named == methods - {"close", "sql", "check_sequencer"}  # These create no recipe.

@@ -18,6 +18,7 @@ from loggos.ui.responses import frame, show_dialog, show_page
 from tests.ui.browser import Tab
 from tests.ui.consoles import serving
 
+pytestmark = pytest.mark.slow
 FILE = b'<div class="page" id="injected">text</div>'
 
 

@@ -30,7 +30,7 @@ class OriginCheck:
 
     def __init__(self, server: NodeConfig | Iterable[str]) -> None:
         """Allow the host names in a node's configuration, or the given ones."""
-        names = _configured_names(server) if isinstance(server, NodeConfig) else server
+        names = server if isinstance(server, Iterable) else _configured_names(server)
         self._names = {name.lower().removesuffix(".") for name in names}
         self.rejection_reason = lru_cache(256)(self._rejection_reason)
 

@@ -24,7 +24,7 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
 }
 _NOT_THE_OWNER: Final = (
-    "This cluster has no users, so its console serves only the user of this machine who has started it. "
+    "This cluster has no users, so its console serves only the system user that started it. "
     "Run `loggos console` yourself, or secure the cluster."
 )
 

@@ -7,8 +7,7 @@
   provided that both clocks run at about the same rate.
 - One heartbeat confirms all locks of a session (connection/lock_heartbeat.py). Each node also has a watch, which reports its
   deletion and is set again on every new connection.
-- Guarded writes do not depend on time. They check the lock node in the same multi, so any ZooKeeper server rejects a stale
-  holder.
+- Guarded writes do not depend on time. They check the lock node in the same multi, so any server rejects a stale holder.
 - A lost lock stays lost, even if the connection returns in time.
 - With a grace period, an unconfirmed lock is first in jeopardy (jeopardy.py): it does not count as held, but may recover.
 
@@ -41,7 +40,7 @@ from loggos.client.locking.jeopardy import LockState, Renewal
 from loggos.client.locking.lock_node import LockNode, is_unchanged
 from loggos.client.locking.node_names import ForeignNode, SuspectNode, has_waiter, incompatible_nodes, suspect_nodes
 from loggos.client.locking.sequencer import Sequencer
-from loggos.client.timeouts import now_s, parse_timeout
+from loggos.client.timeouts import accepts_timeout_s, now_s, parse_timeout
 
 _LOGGER = logging.getLogger("loggos.client")
 SAFE_SHARE = 2 / 3  # of the session timeout: the rest covers a follower's half tick of delay, and clock drift
@@ -475,6 +474,7 @@ class Held(BaseHeld):
     the reply was lost and the write may have been applied. They wait while the lock is in jeopardy.
     """
 
+    @accepts_timeout_s
     def wait_safe(self, timeout: float | None = None) -> bool:
         """Wait while the lock is in jeopardy, for at most `timeout` seconds, and return whether it is certainly held.
 
@@ -543,6 +543,7 @@ class AsyncHeld(BaseHeld):
     _task: asyncio.Task[Any] | None = None  # the task inside the `async with` block
     _cancelled: int | None = None  # set by a loss: the task's cancellation count before it
 
+    @accepts_timeout_s
     async def wait_safe(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109 - the same signature as for threads
         """Wait while the lock is in jeopardy, for at most `timeout` seconds, and return whether it is certainly held."""
         return await self._wait_safe(parse_timeout(timeout))
