@@ -40,6 +40,11 @@ def test_a_large_integer_among_fractions_is_not_rounded_in_silence(servers, sess
     assert [warning.partition(":")[0] for warning in warnings] == ["n in topics.mixed has integers that a double rounds"]
 
 
+def test_digits_in_a_string_among_integers_are_a_number(servers, rows):
+    write(servers, "padded", [{"n": 1}, {"n": 2}, {"n": "007"}])
+    assert rows("SELECT n, value->>'n' FROM topics.padded WHERE offset = 2") == [(7, "007")]
+
+
 def test_the_items_of_lists_are_typed(servers, rows):
     value = {"ints": [9, 10, None, 2**60 + 1], "floats": [9, 10.5], "texts": ["a", None], "flags": [True], "grid": [[1], []]}
     value["lines"] = [{"price": 9, "to": {"city": "Rome"}}, {"price": 10, "to": None}]
@@ -87,6 +92,9 @@ def test_since_says_that_it_does_not_narrow_a_table(client, session, warnings):
         ("CREATE VIEW a AS {}; CREATE VIEW IF NOT EXISTS a AS SELECT 1", "FROM a"),
         ("CREATE FUNCTION f() AS TABLE {}", "FROM f()"),
         ("PREPARE p AS {}", "EXECUTE p"),
+        ('CREATE VIEW "daily sales" AS {}; CREATE VIEW "daily costs" AS SELECT 1', 'FROM "daily sales"'),
+        ("CREATE VIEW a AS {}; CREATE MACRO a(x) AS x; DROP MACRO a", "FROM a"),
+        ("CREATE RECURSIVE VIEW a(n) AS {}", "FROM a"),
     ],
 )
 def test_saved_queries_stay_current(servers, session, definition, query):

@@ -10,9 +10,11 @@ from typing import Final
 
 from loggos.client.sql.statements import TableName
 
-_NAME: Final = r"(?:\w+ \. )*(?P<name>\S+)"  # Of a name with spaces, only the first word is tracked.
-_KIND: Final = "(?:view|macro|function)"
-_CREATE: Final = re.compile(rf"(?:prepare|create (?:or replace )?(?:temp\w* )?{_KIND}(?P<keep> if not exists)?) {_NAME}")
+_NAME: Final = r"(?:\w+ \. )*(?P<name>\S+)"
+_KINDS: Final = {"view": "view", "macro": "macro", "function": "macro", "prepare": "prepare"}  # Each kind has its own names.
+_KIND: Final = f"(?P<kind>{'|'.join(_KINDS)})"
+_CREATE: Final = re.compile(rf"(?:create (?:or replace )?(?:temp\w* )?(?:recursive )?)?{_KIND}(?P<keep> if not exists)? {_NAME}")
+_DROP: Final = re.compile(rf"drop {_KIND} (?:table )?(?:if exists )?{_NAME}")
 _RENAME: Final = re.compile(rf"alter (?:view|table) (?:if exists )?{_NAME} rename to (?P<new>\S+)")
 
 
@@ -20,7 +22,7 @@ class SavedQueries:
     """The tables and the words of each saved query. Statements are given as the result of `words_of`."""
 
     def __init__(self) -> None:
-        self._saved: dict[str, tuple[list[TableName], list[str]]] = {}
+        self._saved: dict[tuple[str, str], tuple[list[TableName], list[str]]] = {}  # by kind and name
 
     def expand(self, tables: list[TableName], words: list[str]) -> tuple[list[TableName], set[str]]:
         """Return a statement's tables and words, together with those of all saved queries that it may use."""
@@ -31,18 +33,25 @@ class SavedQueries:
             word = pending.pop()
             if word not in seen:
                 seen.add(word)
-                more_tables, more_words = self._saved.get(word.partition(" ")[0], ([], []))
-                needed += more_tables
-                pending += more_words
+                for kind in _KINDS:
+                    more_tables, more_words = self._saved.get((kind, _without_spaces(word)), ([], []))
+                    needed += more_tables
+                    pending += more_words
         return list(dict.fromkeys(needed)), seen
 
     def record(self, tables: list[TableName], words: list[str]) -> None:
         """Note what a successful statement has saved, renamed or dropped."""
-        text = " ".join(words)
+        text = " ".join(map(_without_spaces, words))
         if created := _CREATE.match(text):
-            if not (created["keep"] and created["name"] in self._saved):
-                self._saved[created["name"]] = (tables, words)
-        elif (renamed := _RENAME.match(text)) and renamed["name"] in self._saved:
-            self._saved[renamed["new"]] = self._saved.pop(renamed["name"])
-        elif words[:1] == ["drop"]:
-            self._saved.pop(words[-1], None)
+            key = (_KINDS[created["kind"]], created["name"])
+            if not (created["keep"] and key in self._saved):
+                self._saved[key] = (tables, words)
+        elif (renamed := _RENAME.match(text)) and ("view", renamed["name"]) in self._saved:
+            self._saved["view", renamed["new"]] = self._saved.pop(("view", renamed["name"]))
+        elif dropped := _DROP.match(text):
+            self._saved.pop((_KINDS[dropped["kind"]], dropped["name"]), None)
+
+
+def _without_spaces(word: str) -> str:
+    """Return a quoted name such as "daily sales" in a form that the patterns take for one word."""
+    return "\0".join(word.split())
