@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from types import SimpleNamespace
+from typing import Annotated
 
 import pytest
 from playwright.sync_api import expect
@@ -10,7 +11,7 @@ from starlette.responses import HTMLResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from loggos.ui.actions import Action
+from loggos.ui.actions import Action, Input
 from loggos.ui.application import TOKEN_HEADER
 from loggos.ui.area import Download
 from loggos.ui.request import Request
@@ -30,6 +31,15 @@ class Delete(Action, frozen=True):
 
     def command(self):
         return ["rm", self.name]
+
+
+class DeleteTree(Delete, frozen=True):
+    recursive: Annotated[bool, Input("Also delete what is below it")] = False
+
+
+class Send(Delete, frozen=True):
+    WARNING = ""
+    key: Annotated[str, Input("Key")] = ""
 
 
 def listing(title, names):
@@ -115,6 +125,28 @@ def test_control_enter_on_cancel_does_not_confirm(tab):
     expect(tab.dialog.get_by_text("Cancel")).to_be_focused()
     tab.page.evaluate("addEventListener('submit', () => (window.wasSubmitted = true))")
     tab.page.keyboard.press("Control+Enter")
+    assert not tab.page.evaluate("window.wasSubmitted")
+
+
+@pytest.mark.parametrize(("action", "is_held"), [(DeleteTree, False), (DeleteTree, True), (Send, True)])
+def test_the_enter_that_opens_a_dialog_does_not_confirm_it_when_doubled_or_held(tab, action, is_held):
+    dialog = show_dialog(action, Request("/actions/delete", {"name": "a"}, SimpleNamespace(command_prefix=""), None))
+    tab.page.route("**/actions/delete?name=a", lambda route: route.fulfill(body=dialog.body, content_type="text/html"))
+    tab.page.evaluate("addEventListener('submit', () => (window.wasSubmitted = true))")
+    enter = tab.page.keyboard.down if is_held else tab.page.keyboard.press
+    button(tab, "a").focus()
+    enter("Enter")
+    tab.dialog.wait_for()
+    enter("Enter")
+    assert not tab.page.evaluate("window.wasSubmitted")
+
+
+def test_the_second_half_of_a_double_click_does_not_confirm(tab):
+    tab.page.evaluate("addEventListener('submit', () => (window.wasSubmitted = true))")
+    button(tab, "a").click()
+    tab.dialog.locator("[type=submit]").hover()  # as if the dialog had opened under the pointer
+    tab.page.mouse.down(click_count=2)
+    tab.page.mouse.up(click_count=2)
     assert not tab.page.evaluate("window.wasSubmitted")
 
 

@@ -91,3 +91,11 @@ dialog.addEventListener("input", async ({ target: { form } }) => {
 });
 
 dialog.addEventListener("close", () => dialog.open || dialog.replaceChildren());
+
+// The held key or the double click that has opened the dialog must not also confirm it.
+dialog.addEventListener("keydown", (event) => {
+  if (event.key === "Enter" && event.repeat && !event.target.matches("textarea")) event.preventDefault();
+});
+dialog.addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target.matches("[type=submit]")) event.preventDefault();
+});
