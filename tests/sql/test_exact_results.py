@@ -92,6 +92,8 @@ def test_since_says_that_it_does_not_narrow_a_table(client, session, warnings):
         ("CREATE VIEW a AS {}; CREATE VIEW IF NOT EXISTS a AS SELECT 1", "FROM a"),
         ("CREATE FUNCTION f() AS TABLE {}", "FROM f()"),
         ("PREPARE p AS {}", "EXECUTE p"),
+        ("CREATE VIEW a AS {}", "FROM 'A'"),
+        ("CREATE VIEW a AS {}; CREATE VIEW b AS FROM query_table('main.a')", "FROM b"),
         ('CREATE VIEW "daily sales" AS {}; CREATE VIEW "daily costs" AS SELECT 1', 'FROM "daily sales"'),
         ("CREATE VIEW a AS {}; CREATE MACRO a(x) AS x; DROP MACRO a", "FROM a"),
         ("CREATE RECURSIVE VIEW a(n) AS {}", "FROM a"),

@@ -24,6 +24,10 @@ class SavedQueries:
     def __init__(self) -> None:
         self._saved: dict[tuple[str, str], tuple[list[TableName], list[str]]] = {}  # by kind and name
 
+    def is_view(self, name: str) -> bool:
+        """Return whether the session has a view of this name, in lower case."""
+        return ("view", _without_spaces(name)) in self._saved
+
     def expand(self, tables: list[TableName], words: list[str]) -> tuple[list[TableName], set[str]]:
         """Return a statement's tables and words, together with those of all saved queries that it may use."""
         needed = list(tables)

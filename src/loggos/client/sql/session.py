@@ -22,7 +22,7 @@ from loggos.client.sql.messages import explain, unknown_table
 from loggos.client.sql.results import Result
 from loggos.client.sql.saved_queries import SavedQueries
 from loggos.client.sql.sources import Sources
-from loggos.client.sql.statements import TableName, quote_name, rewrite, split_statements, words_of
+from loggos.client.sql.statements import TableName, names_in_strings, quote_name, rewrite, split_statements, words_of
 from loggos.client.sql.system import SYSTEM_TABLES, Request, read_system_table
 from loggos.client.sql.table_names import list_tables
 from loggos.client.sql.tables import table_view
@@ -199,6 +199,7 @@ class SqlSession:
         parsed = self._database.extract_statements(statement)
         if self._is_confined and any(one.type.name not in _READING for one in parsed):
             raise SqlError("this query may only read: run other statements with `loggos sql`")
+        words += filter(self._saved.is_view, names_in_strings(statement))
         needed, all_words = self._saved.expand(tables, words)
         since_ms = self.since_ms()
         for table in needed if words[:1] != ["drop"] else ():

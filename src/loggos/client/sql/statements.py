@@ -76,6 +76,12 @@ def words_of(statement: str) -> list[str]:
     return [token[0].strip('"').lower() for token in _tokens(statement) if token.lastgroup in ("word", "quoted", "symbol")]
 
 
+def names_in_strings(statement: str) -> list[str]:
+    """Return what may be the name of a view in each of the statement's strings, as in `query_table('main.sales')`."""
+    strings = [token[0] for token in _tokens(statement) if token.lastgroup == "string"]
+    return [string.rpartition(".")[2].strip("'\"").lower() for string in strings]
+
+
 def is_complete(text: str) -> bool:
     """Return whether `text` has no unfinished statement: it is empty, or ends with a semicolon outside strings and comments."""
     return all(token[0] == ";" for token in list(_tokens(text))[-1:])
