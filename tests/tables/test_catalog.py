@@ -9,7 +9,7 @@ from pyiceberg.catalog import load_catalog
 from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, TableAlreadyExistsError
 from pyiceberg.manifest import DataFileContent
 
-from loggos.client.tables.pointers import TableError, path_of
+from loggos.client.tables.pointers import METADATA_BYTES_MAX, Pointer, Pointers, TableError, path_of
 from loggos.client.tables.sink import Sink, SinkOptions, store_of
 from loggos.client.tables.snapshots import read_snapshot
 from loggos.client.tables.store import Commit
@@ -35,6 +35,12 @@ def test_pyiceberg_creates_appends_and_purges(cluster, client, name):
             catalog.load_table(name + "x")
         catalog.purge_table(name)
         assert not catalog.table_exists(name) and not client.fs.exists(f"/tables/{name}")
+
+
+def test_a_huge_file_is_not_read_as_metadata(client, name):
+    client.fs.pipe_file(f"/{name}.json", b"{}" + b" " * METADATA_BYTES_MAX)
+    with pytest.raises(TableError, match="larger than"):
+        Pointers(client).metadata(Pointer(name, f"webhdfs://local/{name}.json", 0))
 
 
 def test_the_sink_continues_after_pyiceberg_has_deleted_files(client, name):

@@ -137,13 +137,13 @@ def test_two_sinks_on_a_busy_topic_do_not_defeat_each_others_merges_for_ever(cli
         def __getattr__(self, attribute):
             return getattr(client.fs, attribute)
 
-        def cat_file(self, path):
+        def cat_file(self, path, *span):
             if path == first_file and not has_ended.is_set():
                 driven.source.end += 1
                 assert driven.source.end < 10, "no merge succeeds"
                 turns[1 - self.number].release()
                 turns[self.number].acquire()
-            return client.fs.cat_file(path)
+            return client.fs.cat_file(path, *span)
 
     def run(number):
         store = TableStore(Pointers(client), TableFileIO(fs=SlowMerges(number)), name)

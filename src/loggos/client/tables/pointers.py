@@ -36,6 +36,7 @@ ROOT: Final = "/loggos/tables"
 FILES_ROOT: Final = "/tables"
 NAMESPACE: Final = "tables"
 TOPIC_PROPERTY: Final = "loggos.topic"  # the table property that names the topic which a sink copies
+METADATA_BYTES_MAX: Final = 16 << 20  # bounds the console's memory; a sink's metadata has about 100 kB
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,199}")  # no dots, which separate namespaces in Iceberg and SQL
 _LOCATION: Final = re.compile(r"s?webhdfs://[^/]+(/.+)")
 
@@ -131,8 +132,11 @@ class Pointers:
 
     def metadata(self, pointer: Pointer) -> dict[str, Any]:
         """Return the Iceberg table metadata that the pointer names, as parsed JSON. Raises OSError or TableError."""
+        data = self.files.cat_file(path_of(pointer.location), 0, METADATA_BYTES_MAX + 1)
+        if len(data) > METADATA_BYTES_MAX:
+            raise TableError(f"{pointer.location!r} is larger than {METADATA_BYTES_MAX >> 20} MiB: expire the table's snapshots")
         try:
-            metadata = json.loads(self.files.cat_file(path_of(pointer.location)))
+            metadata = json.loads(data)
         except ValueError:
             metadata = None
         if not isinstance(metadata, dict):
