@@ -4,17 +4,20 @@ const TIMEOUT_MS = 120_000; // longer than any query or action
 
 // Sends a GET, or a POST if there is a form or an object of fields. Throws an Error with a message for the user.
 export async function request(url, form) {
+  const deadline = new AbortController();
+  const timer = setTimeout(() => deadline.abort(), TIMEOUT_MS);
   let response;
   try {
     response = await fetch(url, {
       method: form ? "POST" : "GET",
       body: form && new URLSearchParams(form instanceof HTMLFormElement ? new FormData(form) : form),
       headers: { "Loggos-Token": localStorage.getItem("token") ?? "none" },
-      signal: AbortSignal.timeout(TIMEOUT_MS),
+      signal: deadline.signal,
     });
   } catch {
     throw new Error("The console does not respond. Check that its process runs.");
   }
+  if (attachmentName(response)) clearTimeout(timer); // A download may take longer.
   if (!response.ok) throw new Error(await response.text());
   showUser(decodeURIComponent(response.headers.get("Loggos-User") ?? ""));
   return response;
