@@ -78,8 +78,16 @@ def words_of(statement: str) -> list[str]:
 
 def names_in_strings(statement: str) -> list[str]:
     """Return what may be the name of a view in each of the statement's strings, as in `query_table('main.sales')`."""
-    strings = [token[0] for token in _tokens(statement) if token.lastgroup == "string"]
-    return [string.rpartition(".")[2].strip("'\"").lower() for string in strings]
+    texts = [_text_of(token).lower() for token in _tokens(statement) if token.lastgroup == "string"]
+    return [name for text in texts for name in (text, text.rpartition(".")[2], *re.findall(_QUOTED, text))]
+
+
+def _text_of(string: re.Match[str]) -> str:
+    """Return a string token without its quotes. Escapes with a backslash stay as they are."""
+    if string["tag"] is None:
+        return string[0].lstrip("eE")[1:-1].replace("''", "'")
+    quote = f"${string['tag']}$"
+    return string[0].removeprefix(quote).removesuffix(quote)
 
 
 def is_complete(text: str) -> bool:
