@@ -1,6 +1,7 @@
 """The parts of the console that need no cluster."""
 
 import errno
+import json
 import os
 import socket
 import subprocess
@@ -14,6 +15,7 @@ from loggos.client.admin_api import AdminError
 from loggos.ui import formatting
 from loggos.ui.actions import Action, Input
 from loggos.ui.cache import ENTRIES_MAX, PATIENCE_S, ReadCache
+from loggos.ui.charts import Chart, Series
 from loggos.ui.directory import Directory
 from loggos.ui.failures import Failure, classify
 from loggos.ui.local_peer import owner_among_processes, owner_of
@@ -164,3 +166,10 @@ def test_an_action_names_the_field_that_is_wrong(values, message):
 )
 def test_formatting(show, value, text):
     assert show(value) == text
+
+
+def test_a_chart_stays_json_whatever_its_names_hold():
+    name = "".join(map(chr, range(0x100))) + "\\\x7f\u202e\U0001f600"
+    chart = Chart(name, "", [Series(name, [(1, float("nan")), (2, float("inf"))])])
+    [series] = json.loads(formatting.printable(chart.to_json()))["series"]
+    assert (series["name"], series["points"]) == (name, [[1, None], [2, None]])

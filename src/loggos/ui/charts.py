@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
@@ -35,5 +36,6 @@ class Chart:
         return any(len(each.points) > 1 for each in self.series)
 
     def to_json(self) -> str:
-        """Return the chart for the browser."""
-        return msgspec.json.encode(self).decode()
+        """Return the chart for the browser, in printable ASCII, because a page's escapes of other characters are not JSON."""
+        plain = msgspec.json.decode(msgspec.json.encode(self))  # Unlike `json`, this turns NaN into null.
+        return json.dumps(plain, separators=(",", ":"))
