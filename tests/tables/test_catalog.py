@@ -38,9 +38,9 @@ def test_pyiceberg_creates_appends_and_purges(cluster, client, name):
 
 
 def test_a_huge_file_is_not_read_as_metadata(client, name):
-    client.fs.pipe_file(f"/{name}.json", b"{}" + b" " * METADATA_BYTES_MAX)
+    client.fs.pipe_file(f"/tables/{name}/huge.json", b"{}" + b" " * METADATA_BYTES_MAX)
     with pytest.raises(TableError, match="larger than"):
-        Pointers(client).metadata(Pointer(name, f"webhdfs://local/{name}.json", 0))
+        Pointers(client).metadata(Pointer(name, f"webhdfs://local/tables/{name}/huge.json", 0))
 
 
 def test_the_sink_continues_after_pyiceberg_has_deleted_files(client, name):

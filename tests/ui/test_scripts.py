@@ -1,5 +1,6 @@
 """The console's scripts, with pages that need no cluster. A test holds a response back to choose the order of events."""
 
+import threading
 from contextlib import closing
 from types import SimpleNamespace
 from typing import Annotated
@@ -21,6 +22,7 @@ from tests.ui.consoles import serving
 
 pytestmark = pytest.mark.slow
 FILE = b'<div class="page" id="injected">text</div>'
+DOWNLOAD_MAY_END = threading.Event()
 
 
 class Delete(Action, frozen=True):
@@ -47,10 +49,18 @@ def listing(title, names):
     return f'<div class="page" data-title="{title}" data-refresh="5"><h1>{title}</h1>{rows}</div>'
 
 
+def held_file():
+    yield FILE
+    DOWNLOAD_MAY_END.wait()
+    yield FILE
+
+
 def respond(http):
     request = Request(http.url.path, http.query_params, SimpleNamespace(command_prefix=""), None)
     if TOKEN_HEADER not in http.headers:
         return frame()
+    if request.path == "/held":
+        return show_page(lambda _: Download("a.html", held_file()), request, False)
     if request.path == "/download":
         return show_page(lambda _: Download("a.html", iter([FILE])), request, False)
     return show_dialog(Delete, request) if request.path == "/actions/delete" else HTMLResponse(listing(request.path, "ab"))
@@ -95,6 +105,15 @@ def test_the_address_of_a_download_saves_the_file_and_never_shows_it(tab):
         expect(tab.main).to_have_attribute("aria-busy", "false")
         assert tab.page.locator("#injected").count() == 0
     assert saved.value.path().read_bytes() == FILE
+
+
+def test_a_download_outlasts_the_timeout_of_a_request(tab):
+    try:
+        response = tab.page.evaluate_handle("import('/static/server.js').then((server) => server.request('/held'))")
+        tab.page.clock.fast_forward("10:00")
+    finally:
+        DOWNLOAD_MAY_END.set()
+    assert response.evaluate("(response) => response.text()").encode() == 2 * FILE
 
 
 def test_a_link_cannot_prepare_an_action(tab):
