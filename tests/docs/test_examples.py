@@ -48,7 +48,8 @@ def run_page(page, directory, fleet=False):
 
 
 def test_the_readme(tmp_path):
-    lock, counter, topic, files, balancer, _ = run_page("README.md", tmp_path)
+    lock, counter, topic, files, sql, balancer, _ = run_page("README.md", tmp_path)
+    assert "customer-7" in sql
     assert re.fullmatch(r"holding the lock with fencing token \d+\n", lock)
     assert (counter, topic) == ("1\n", "{'pieces': 3}\n")
     assert "/sorted/_SUCCESS" in files
