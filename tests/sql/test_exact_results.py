@@ -111,6 +111,21 @@ def test_saved_queries_stay_current(servers, session, definition, query):
     assert session.table(query)[0][0].as_py() == before + 1
 
 
+@pytest.mark.parametrize(
+    ("definition", "query"),
+    [
+        ("CREATE VIEW a AS {}; CREATE SCHEMA s; CREATE VIEW s.a AS SELECT 1", "FROM a"),
+        ("CREATE VIEW a AS {}; BEGIN; DROP VIEW a; ROLLBACK", "FROM a"),
+        ("CREATE VIEW 'a' AS {}", "FROM a"),
+        ("CREATE VIEW a AS {}", "FROM query('FROM a')"),
+    ],
+)
+def test_a_view_that_is_not_tracked_fails_instead_of_giving_outdated_rows(session, definition, query):
+    session.table(definition.format("FROM system.partitions"))
+    with pytest.raises(SqlError, match="cannot tell which"):
+        session.table(query)
+
+
 def test_a_carriage_return_ends_a_comment(rows):
     assert rows("FROM range(3) -- why\rWHERE range = 1") == [(1,)]
 

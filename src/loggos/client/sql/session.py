@@ -188,6 +188,8 @@ class SqlSession:
             return MemoryError()
         if self._is_confined and isinstance(error, duckdb.PermissionException):
             return SqlError("this query may read only the cluster: name a file as 'loggos:///PATH'")
+        if re.search(r'loggos_\d+_source"? does not exist', str(error)):
+            return SqlError("cannot tell which of the cluster's tables a view reads: create it with a unique name, and use that")
         columns = {table: self._columns.get(table, []) for table in tables}
         return SqlError(explain(str(error), statement, columns, self.tables))
 
@@ -200,6 +202,8 @@ class SqlSession:
         if self._is_confined and any(one.type.name not in _READING for one in parsed):
             raise SqlError("this query may only read: run other statements with `loggos sql`")
         words += filter(self._saved.is_view, names_in_strings(statement))
+        if parsed[-1].type.name != "TRANSACTION":  # After an error, a transaction allows nothing before its ROLLBACK.
+            self._forget_sources()
         needed, all_words = self._saved.expand(tables, words)
         since_ms = self.since_ms()
         for table in needed if words[:1] != ["drop"] else ():
@@ -210,6 +214,11 @@ class SqlSession:
         relation = self._database.sql(statement, params=parameters or None)
         self._saved.record(tables, words)
         return None if parsed[-1].type.name in _WITHOUT_RESULT else relation
+
+    def _forget_sources(self) -> None:
+        """Drop the rows of earlier statements, so that a view that SavedQueries has missed fails instead of returning them."""
+        for schema in self._schemas.values():
+            self._database.unregister(f"{schema}_source")
 
     def _show_tables(self) -> Any:
         own = self._database.execute(
