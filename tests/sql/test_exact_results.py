@@ -126,6 +126,15 @@ def test_a_view_that_is_not_tracked_fails_instead_of_giving_outdated_rows(sessio
         session.table(query)
 
 
+def test_a_session_continues_after_a_failed_transaction(servers, session):
+    write(servers, "undone", [1])
+    session.since = "1h"
+    session.table("CREATE TABLE copied AS FROM topics.undone; BEGIN")
+    with pytest.raises(SqlError, match="boom"):
+        session.table("SELECT error('boom')")
+    assert session.table("ROLLBACK; FROM topics.undone UNION ALL FROM copied").num_rows == 2
+
+
 def test_a_carriage_return_ends_a_comment(rows):
     assert rows("FROM range(3) -- why\rWHERE range = 1") == [(1,)]
 

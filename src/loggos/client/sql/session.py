@@ -49,7 +49,7 @@ _CONFINEMENT: Final = """
 """
 _CONFINED_THREADS: Final = 2  # The machine may be a node of the cluster.
 _READING: Final = ("SELECT", "EXPLAIN", "MULTI")  # DuckDB's statement types; a PIVOT is the last
-_WITHOUT_RESULT: Final = ("CREATE", "DROP", "ALTER", "SET", "TRANSACTION")  # DuckDB returns only a heading or a count
+_WITHOUT_RESULT: Final = ("CREATE", "DROP", "ALTER", "SET")  # DuckDB returns only a heading or a count
 # DuckDB takes 12:00 for 12 hours, 20260131 for as many seconds, and 1M for a minute.
 _AMBIGUOUS_DURATION: Final = re.compile(r":|[\d.]\s*$|\d\s*M\b")
 
@@ -202,8 +202,10 @@ class SqlSession:
         if self._is_confined and any(one.type.name not in _READING for one in parsed):
             raise SqlError("this query may only read: run other statements with `loggos sql`")
         words += filter(self._saved.is_view, names_in_strings(statement))
-        if parsed[-1].type.name != "TRANSACTION":  # After an error, a transaction allows nothing before its ROLLBACK.
-            self._forget_sources()
+        if parsed[-1].type.name == "TRANSACTION":  # After an error, a transaction allows nothing before its ROLLBACK.
+            self._database.sql(statement)
+            return None
+        self._forget_sources()
         needed, all_words = self._saved.expand(tables, words)
         since_ms = self.since_ms()
         for table in needed if words[:1] != ["drop"] else ():
