@@ -1,6 +1,6 @@
 """Lock-delay (Burrows, "The Chubby lock service", section 2.4): what happens when a holder loses a lock without releasing it.
 
-Stock recipes decide who holds a lock by listing its children. So the log entry that deletes a lost holder's znode also creates a
+Stock recipes find a lock's holder by listing its children. So the log entry that deletes a lost holder's znode also creates a
 placeholder with the same marker and sequence number, and no client can see the queue without either. The placeholder has another
 GUID, so that the holder cannot adopt it, and the czxid 0, which is no fencing token. lock_delay_timer.py ends it.
 """
