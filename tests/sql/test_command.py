@@ -79,9 +79,11 @@ def test_the_prompt(live, servers, tmp_path):
     write(servers, "prompted", [{"note": "\x1b[2J\x9b"}])
     ours, theirs = pty.openpty()
     environment = live.environment | {"XDG_STATE_HOME": str(tmp_path), "TERM": "dumb", "COLUMNS": "200"}
+    inherited = signal.signal(signal.SIGINT, signal.default_int_handler)  # the child of a background job would ignore Ctrl-C
     process = subprocess.Popen(
         [sys.executable, "-m", "loggos", "sql"], stdin=theirs, stdout=theirs, stderr=theirs, env=environment
     )
+    signal.signal(signal.SIGINT, inherited)
     os.close(theirs)
 
     def enter(text, until=b"\nsql> "):
