@@ -166,3 +166,22 @@ def test_an_import_replaces_a_cluster_once_all_its_data_is_moved_aside(nodes: li
         Files(node.folder)
         import_on(node)
     check_starts_from(first, nodes)
+
+
+def test_an_import_whose_files_are_lost_counts_only_once_it_is_confirmed(nodes: list[Moved]) -> None:
+    first, withdrawn, confirmed = nodes
+    lagging_files(first)
+    import_on(first)
+    for node in (withdrawn, confirmed):
+        files = lagging_files(node)
+        import_on(node)
+        shutil.rmtree(files.log.parent)
+        node.words += ["--ignore-zookeeper-data"]
+    with running(*nodes):
+        assert f"move {data_of(withdrawn) / 'imported'} " in refusal(withdrawn)
+        assert str(data_of(confirmed) / "imported.confirmed") in refusal(confirmed)
+    (data_of(withdrawn) / "imported").rename(withdrawn.folder / "aside")
+    with running(first, withdrawn):
+        eventually("the node says why it waits", lambda: "wait to compare their imports" in withdrawn.tail())
+    (data_of(confirmed) / "imported.confirmed").touch()
+    check_starts_from(first, nodes)

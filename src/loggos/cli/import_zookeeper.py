@@ -103,7 +103,7 @@ def zookeeper(
         if target is not None and dry_run:
             work.check(target.config)
         elif target is not None:
-            work.write(target.config, required)
+            work.write(target.config, required, target.replaces_server)
     finally:
         gc.enable()
     _report(work.summary, None if dry_run else target, required, as_json)

@@ -8,11 +8,11 @@ from typing import Final
 
 from loggos.app.saved_members_store import record_store
 from loggos.base.errors import ConfigError, DamageError, InputError
-from loggos.migration.datadir.listing import list_files
+from loggos.migration.datadir.listing import describe_newest, list_files
 from loggos.migration.datadir.txn_log import last_zxid
-from loggos.migration.import_record import PENDING, RECORD, ImportRecord, pending_identity, read_record
+from loggos.migration.import_record import CONFIRMED, DROPPED, PENDING, RECORD, ImportRecord, pending_identity, read_record
 from loggos.node.config import NodeConfig
-from loggos.storage import identity
+from loggos.storage import identity, snapshots
 
 NOT_COMPARED: Final = "cannot check whether ZooKeeper has run since the import"
 
@@ -20,12 +20,16 @@ NOT_COMPARED: Final = "cannot check whether ZooKeeper has run since the import"
 def check_import(config: NodeConfig, on_unreadable: Callable[[str], None]) -> None:
     """Raise ConfigError if a node that has imported must not have its first start.
 
-    `on_unreadable` receives the reason if ZooKeeper's files cannot be compared with the import.
+    `on_unreadable` receives the reason if ZooKeeper's files cannot be compared with the import, and the node may start anyway.
     """
     data = Path(config.data)
     if (data / identity.RESTORING).exists():
         raise ConfigError(f"the import into {data} has not finished: run `loggos import zookeeper` again")
-    _check_is_current(read_record(data), on_unreadable)
+    record = read_record(data)
+    if doubt := _compare_with_files(record):
+        if record.replaces_server:  # a copy is often temporary, and never shows whether ZooKeeper has run
+            _check_confirmed(data, doubt)
+        on_unreadable(doubt)
     if not (data / PENDING / identity.PATH).exists():
         return
     if (data / identity.PATH).exists():
@@ -100,16 +104,38 @@ def _is_other_ensemble(earlier: ImportRecord, later: ImportRecord) -> bool:
     return not (has_only_later_znodes and earlier.data_dir == later.data_dir)
 
 
-def _check_is_current(record: ImportRecord, on_unreadable: Callable[[str], None]) -> None:
-    """Raise ConfigError if ZooKeeper has written transactions since the import, as after a rehearsal."""
+def _compare_with_files(record: ImportRecord) -> str:
+    """Return why ZooKeeper's files cannot show that the import is current, or "" if they do.
+
+    Raises ConfigError if they have later transactions, as after a rehearsal.
+    """
     try:
-        zxid = last_zxid(list_files(Path(record.data_dir), Path(record.log_dir)))
-    except (OSError, DamageError, InputError) as error:  # the files were a temporary copy, or belong to another user
-        on_unreadable(str(error))
-        return
+        listing = list_files(Path(record.data_dir), Path(record.log_dir))
+        zxid = last_zxid(listing)
+        newest_files = describe_newest(listing, Path(record.data_dir))
+    except (OSError, DamageError, InputError) as error:
+        return str(error)
     if zxid > record.files_zxid:
         what = f"ZooKeeper has run since the import, from zxid {record.files_zxid:#x} to {zxid:#x}"
         raise ConfigError(
             f"{what}: stop it, and run `loggos import zookeeper` again. If only the other servers' files can be imported, move "
             "this node's Loggos data directory aside, and start it with --ignore-zookeeper-data and the same --consensus"
         )
+    if newest_files != record.newest_files:
+        return f"ZooKeeper had {record.newest_files} at the import, but has {newest_files}"
+    if zxid < record.files_zxid:
+        return f"ZooKeeper's files ended at zxid {record.files_zxid:#x} at the import, but end at {zxid:#x}"
+    return ""
+
+
+def _check_confirmed(data: Path, doubt: str) -> None:
+    """Raise ConfigError if an import that may be outdated could still start the cluster, or count toward the majority."""
+    is_pending = (data / PENDING / identity.PATH).exists()
+    is_decided = (data / snapshots.DIRECTORY).exists()
+    if is_decided or (data / CONFIRMED).exists() or not (is_pending or (data / DROPPED).exists()):
+        return
+    raise ConfigError(
+        f"{NOT_COMPARED}: {doubt}. If its files are intact, run `loggos import zookeeper` again. If they are lost or damaged, "
+        f"move {data / (PENDING if is_pending else DROPPED)} out of the data directory to rely on the other servers' imports. "
+        f"To use this import anyway, and risk losing any later writes to ZooKeeper, create the empty file {data / CONFIRMED}"
+    )

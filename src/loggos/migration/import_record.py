@@ -1,8 +1,9 @@
 """What `loggos import zookeeper` leaves in a node's data directory.
 
-imported.json     where the import came from and how far it reached; it stays for good
-imported/         a first snapshot and an identity, until the first start installs or drops them (first_start.py)
-imported.dropped  shows that the first start has dropped them for another node's import
+imported.json       where the import came from and how far it reached; it stays for good
+imported/           a first snapshot and an identity, until the first start installs or drops them (first_start.py)
+imported.dropped    shows that the first start has dropped them for another node's import
+imported.confirmed  created by an operator, to use the import although ZooKeeper's files cannot show that it is current
 
 An operator withdraws an import by deleting imported/ or imported.dropped. The other voters then treat the node as one that has
 not imported. The record still gives it its consensus engine, and keeps it from starting an empty cluster.
@@ -25,6 +26,7 @@ from loggos.storage import identity, journal
 RECORD: Final = "imported.json"
 PENDING: Final = "imported"
 DROPPED: Final = "imported.dropped"
+CONFIRMED: Final = "imported.confirmed"
 FIRST_LOCAL_NODE: Final = "node1"  # the subdirectory that receives an import for `loggos up`
 DISCARD_CLUSTER: Final = "stop all nodes, move the Loggos data directory of every node aside, and import again"
 
@@ -37,6 +39,8 @@ class ImportRecord(msgspec.Struct, frozen=True):
     offer: ImportOffer
     files_zxid: int  # the highest in the files, including the name of a snapshot that was skipped
     has_logs: bool  # a snapshot alone does not show which writes its server has acknowledged
+    newest_files: str = ""  # see listing.describe_newest
+    replaces_server: bool = False  # whether the files are those of the node's own server, rather than a copy
     imports_required: int = 0  # the voters that must have imported with logs before this is installed; 0 disables the check
     consensus: str = PAXOS  # for a node that copies another's import, and has no identity until then
 

@@ -32,16 +32,15 @@ from loggos.migration.datadir.data_tree import DataTree
 from loggos.migration.datadir.listing import VERSION_FOLDER, version_folder
 from loggos.migration.datadir.loader import Source, load
 from loggos.migration.import_checks import check_no_other_members, check_replacement
-from loggos.migration.import_record import DISCARD_CLUSTER, DROPPED, PENDING, RECORD, ImportRecord, is_node_state
+from loggos.migration.import_record import CONFIRMED, DISCARD_CLUSTER, DROPPED, PENDING, RECORD, ImportRecord, is_node_state
 from loggos.node import replay
 from loggos.node.batch import encode_batch
 from loggos.node.config import CoordinationConfig, NodeConfig
 from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.wire import ImportOffer
-from loggos.storage import file_io
+from loggos.storage import file_io, snapshots
 from loggos.storage.identity import RESTORING
-from loggos.storage.snapshots import SnapshotStore
 
 _OLDEST_ZNODES: Final = 16  # two servers of one ensemble share at least one of their oldest znodes, and two ensembles none
 
@@ -74,13 +73,13 @@ def _check_directory(source: Source, data: Path) -> None:
         names = sorted(path.name for path in data.iterdir()) if data.exists() else []
     except OSError as error:
         raise ConfigError(f"cannot use the data directory {data}: {error.strerror}: choose another") from None
-    if any(map(is_node_state, names)):
+    if any(map(is_node_state, names)) or (RECORD in names and snapshots.DIRECTORY in names):
         raise ConfigError(
             f"{data} is not empty: its cluster has already started. To keep that cluster, run the node without another import. "
             f"To discard it and lose all writes to Loggos, {DISCARD_CLUSTER}"
         )
     for name in names:
-        if name not in (RESTORING, PENDING, RECORD, DROPPED, "lost+found") and not name.startswith("node.log"):
+        if name not in (RESTORING, PENDING, RECORD, DROPPED, CONFIRMED, "lost+found") and not name.startswith("node.log"):
             raise ConfigError(f"{data} is not empty (it contains {name}): an import overwrites nothing, so move it aside first")
 
 
@@ -94,7 +93,12 @@ class Import:
         self._warn = warn
         self._has_changed = loaded.has_changed
         self._record = ImportRecord(
-            str(source.data_dir.absolute()), str(source.log_dir.absolute()), _offer(state), loaded.files_zxid, loaded.has_logs
+            str(source.data_dir.absolute()),
+            str(source.log_dir.absolute()),
+            _offer(state),
+            loaded.files_zxid,
+            loaded.has_logs,
+            loaded.newest_files,
         )
         self._floor = RecoveryFloor(time.time_ns() // 1_000_000)
         zxid_floor = self._floor.next_id(state.zxid)
@@ -120,15 +124,18 @@ class Import:
         check_target(self._source, config)
         check_replacement(Path(config.data), self._record, self._warn)
 
-    def write(self, config: NodeConfig, imports_required: int = 0) -> None:
+    def write(self, config: NodeConfig, imports_required: int = 0, replaces_server: bool = False) -> None:
         """Write and verify the import, in place of an earlier one that no cluster has started from.
 
-        The node will install it only if `imports_required` voters have imported with their logs.
+        The node will install it only if `imports_required` voters have imported with their logs. If it `replaces_server`,
+        ZooKeeper's files must also be unchanged.
         Raises InputError if ZooKeeper is running, and ConfigError if `check` fails or the data directory is not usable.
         """
         if self._has_changed:
             raise InputError(f"the files in {self._source.log_dir} changed while they were read: stop ZooKeeper first")
-        record = msgspec.structs.replace(self._record, consensus=config.consensus, imports_required=imports_required)
+        record = msgspec.structs.replace(
+            self._record, consensus=config.consensus, imports_required=imports_required, replaces_server=replaces_server
+        )
         try:
             make_directory(Path(config.data))
             run(lambda: self._write(config, record))
@@ -142,7 +149,7 @@ class Import:
         try:
             self.check(config)
             await file_io.make_directory(env.disk, RESTORING)
-            for path in (data / PENDING, data / DROPPED, *staging.iterdir()):
+            for path in (data / PENDING, data / DROPPED, data / CONFIRMED, *staging.iterdir()):
                 _delete(path)
             # A rename replaces the record, so that no crash loses the zxid with which the next import is compared.
             await file_io.write_new(env.disk, f"{RESTORING}/{RECORD}", msgspec.json.encode(record) + b"\n")
@@ -163,7 +170,7 @@ class Import:
         written = offline_registry()
         env = HostEnvironment(directory)
         try:
-            if reader := await (await SnapshotStore.open(env.disk)).latest():
+            if reader := await (await snapshots.SnapshotStore.open(env.disk)).latest():
                 await replay.restore(written, reader)
         finally:
             await env.close()

@@ -53,7 +53,10 @@ def list_files(data_dir: Path, log_dir: Path) -> Listing:
             continue
         match = _SNAPSHOT.fullmatch(path.name) or _LOG.fullmatch(path.name)
         if match is None or not path.is_file():
-            raise InputError(f"{path} is not a file of ZooKeeper 3.5 to 3.9: check the directory, or move that file elsewhere")
+            problem = f"{path} is not a file of ZooKeeper 3.5 to 3.9"
+            if path.parent.name != VERSION_FOLDER:
+                raise InputError(f"{path.parent} has no {VERSION_FOLDER} folder, and {problem}: check the directory")
+            raise InputError(f"{problem}: check the directory, or move that file elsewhere")
         files, folder = (listing.logs, log_folder) if match.re is _LOG else (listing.snapshots, snapshot_folder)
         if path.parent != folder:
             raise InputError(f"{path} belongs in {folder}: check which directory is dataDir and which is dataLogDir")
@@ -68,6 +71,12 @@ def current_epoch(data_dir: Path) -> int:
         return int((version_folder(data_dir) / "currentEpoch").read_bytes())
     except (FileNotFoundError, ValueError):  # a standalone server has no epochs
         return 0
+
+
+def describe_newest(listing: Listing, data_dir: Path) -> str:
+    """Name a server's newest snapshot, newest log and epoch. Any of them can show that it has run, if its last log is lost."""
+    names = [file.path.name for file in (*listing.snapshots[-1:], *listing.logs[-1:])]
+    return f"{' and '.join(names) or 'no files'} in epoch {current_epoch(data_dir)}"
 
 
 def version_folder(directory: Path) -> Path:

@@ -14,7 +14,7 @@ from typing import Final
 from loggos.base.errors import DamageError, FrameError, InputError
 from loggos.coordination.paths import CONFIG, ROOT, parent_of
 from loggos.migration.datadir.data_tree import MISSING_ACL, DataTree, shown
-from loggos.migration.datadir.listing import DataFile, Listing, current_epoch, list_files
+from loggos.migration.datadir.listing import DataFile, Listing, current_epoch, describe_newest, list_files
 from loggos.migration.datadir.snapshot_file import read_snapshot
 from loggos.migration.datadir.txn_log import last_zxid, read_log
 
@@ -52,6 +52,7 @@ class Loaded:
     has_changed: bool
     files_zxid: int
     has_logs: bool
+    newest_files: str
 
 
 def load(source: Source, warn: Callable[[str], None]) -> Loaded:
@@ -91,7 +92,8 @@ def _load_listed(source: Source, listing: Listing, warn: Callable[[str], None]) 
         _report_old_logs(snapshot, listing, warn)
     has_changed = list_files(source.data_dir, source.log_dir) != listing
     files_zxid = max(state.zxid, listing.snapshots[-1].zxid)
-    return Loaded(state, snapshot.path, transactions, is_verified, has_changed, files_zxid, bool(listing.logs))
+    newest_files = describe_newest(listing, source.data_dir)
+    return Loaded(state, snapshot.path, transactions, is_verified, has_changed, files_zxid, bool(listing.logs), newest_files)
 
 
 def _choose_snapshot(source: Source, listing: Listing) -> DataFile:
