@@ -185,3 +185,23 @@ def test_an_import_whose_files_are_lost_counts_only_once_it_is_confirmed(nodes: 
         eventually("the node says why it waits", lambda: "wait to compare their imports" in withdrawn.tail())
     (data_of(confirmed) / "imported.confirmed").touch()
     check_starts_from(first, nodes)
+
+
+@pytest.mark.parametrize("voters", [1, 2])
+def test_an_import_that_was_withdrawn_by_mistake_can_be_moved_back(tmp_path: Path, voters: int) -> None:
+    *others, newest = nodes = servers(tmp_path, *["participant"] * voters)
+    for node in others:
+        lagging_files(node)
+        import_on(node)
+    files = Files(newest.folder)
+    import_on(newest)
+    shutil.rmtree(files.log.parent)
+    error = loggos(*newest.words, "--check", code=2)
+    assert error.index("imported.confirmed") < error.index("out of the data directory"), "the lossless way comes first"
+    aside = (data_of(newest) / "imported").rename(tmp_path / "aside")
+    with running(*nodes):
+        eventually("the first node refuses", lambda: not nodes[0].runs)
+        assert "move it back" in nodes[0].tail()
+    aside.rename(data_of(newest) / "imported")
+    (data_of(newest) / "imported.confirmed").touch()
+    check_starts_from(newest, nodes)

@@ -84,5 +84,5 @@ def test_a_missing_version_folder_is_named(tmp_path: Path) -> None:
     files = Files(tmp_path)
     imported(files, files.source.log_dir / "loggos")
     CHANGES["folder lost"](files)
-    with pytest.raises(InputError, match="has no version-2"):
+    with pytest.raises(InputError, match="has no version-2 folder: check"):
         Import(files.source, SETTINGS, print)

@@ -36,9 +36,10 @@ from loggos.node.startup import NOTHING_TO_REJOIN, ClusterMember
 from loggos.node.wire import BootstrapState, FrameType, Hello, ImportOffer
 from loggos.storage import identity, snapshots
 
+_UNDO_WITHDRAWAL: Final = "If you have moved an import away and cannot repeat it, move it back"
 NOTHING_IMPORTED: Final = (
     "no voter has the tree that was imported from ZooKeeper, so the cluster would start empty: stop all nodes, "
-    "and run `loggos import zookeeper` again on every server"
+    f"and run `loggos import zookeeper` again on every server. {_UNDO_WITHDRAWAL}"
 )
 _WITHDRAW_ONE_TREE: Final = (
     f"Stop all nodes, delete {PENDING}/ or {DROPPED} in the data directory of each node that has imported the unwanted tree, "
@@ -117,8 +118,8 @@ def _check_enough_imports(node: int, record: ImportRecord, hellos: list[Hello]) 
         raise ConfigError(
             f"this node's import may lack acknowledged writes: at least {record.imports_required} of the {len(has_imported)} "
             f"voters must have an import with transaction logs, and these have none: {missing}. Stop all nodes, run "
-            "`loggos import zookeeper` on those, and start all again. To accept the possible loss instead, repeat this node's "
-            "import command with --accept-missing-imports added, and start it again"
+            f"`loggos import zookeeper` on those, and start all again. {_UNDO_WITHDRAWAL}. To accept the possible loss instead, "
+            "repeat this node's import command with --accept-missing-imports added, and start it again"
         )
 
 

@@ -15,6 +15,7 @@ from loggos.node.config import NodeConfig
 from loggos.storage import identity, snapshots
 
 NOT_COMPARED: Final = "cannot check whether ZooKeeper has run since the import"
+_IMPORT_AGAIN: Final = "run `loggos import zookeeper` again with the same options"
 
 
 def check_import(config: NodeConfig, on_unreadable: Callable[[str], None]) -> None:
@@ -24,7 +25,7 @@ def check_import(config: NodeConfig, on_unreadable: Callable[[str], None]) -> No
     """
     data = Path(config.data)
     if (data / identity.RESTORING).exists():
-        raise ConfigError(f"the import into {data} has not finished: run `loggos import zookeeper` again")
+        raise ConfigError(f"the import into {data} has not finished: {_IMPORT_AGAIN}")
     record = read_record(data)
     if doubt := _compare_with_files(record):
         if record.replaces_server:  # a copy is often temporary, and never shows whether ZooKeeper has run
@@ -118,7 +119,7 @@ def _compare_with_files(record: ImportRecord) -> str:
     if zxid > record.files_zxid:
         what = f"ZooKeeper has run since the import, from zxid {record.files_zxid:#x} to {zxid:#x}"
         raise ConfigError(
-            f"{what}: stop it, and run `loggos import zookeeper` again. If only the other servers' files can be imported, move "
+            f"{what}: stop it, and {_IMPORT_AGAIN}. If only the other servers' files can be imported, move "
             "this node's Loggos data directory aside, and start it with --ignore-zookeeper-data and the same --consensus"
         )
     if newest_files != record.newest_files:
@@ -135,7 +136,7 @@ def _check_confirmed(data: Path, doubt: str) -> None:
     if is_decided or (data / CONFIRMED).exists() or not (is_pending or (data / DROPPED).exists()):
         return
     raise ConfigError(
-        f"{NOT_COMPARED}: {doubt}. If its files are intact, run `loggos import zookeeper` again. If they are lost or damaged, "
-        f"move {data / (PENDING if is_pending else DROPPED)} out of the data directory to rely on the other servers' imports. "
-        f"To use this import anyway, and risk losing any later writes to ZooKeeper, create the empty file {data / CONFIRMED}"
+        f"{NOT_COMPARED}: {doubt}. If its files are intact, {_IMPORT_AGAIN}. Otherwise, create the empty file {data / CONFIRMED} "
+        "to use this import, which loses nothing if no server of the ensemble has run since. If one may have, and a majority of "
+        f"the voters has current imports, instead move {data / (PENDING if is_pending else DROPPED)} out of the data directory"
     )

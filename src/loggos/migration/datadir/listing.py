@@ -53,16 +53,21 @@ def list_files(data_dir: Path, log_dir: Path) -> Listing:
             continue
         match = _SNAPSHOT.fullmatch(path.name) or _LOG.fullmatch(path.name)
         if match is None or not path.is_file():
-            problem = f"{path} is not a file of ZooKeeper 3.5 to 3.9"
-            if path.parent.name != VERSION_FOLDER:
-                raise InputError(f"{path.parent} has no {VERSION_FOLDER} folder, and {problem}: check the directory")
-            raise InputError(f"{problem}: check the directory, or move that file elsewhere")
+            _check_is_version_folder(path.parent)
+            raise InputError(f"{path} is not a file of ZooKeeper 3.5 to 3.9: check the directory, or move that file elsewhere")
         files, folder = (listing.logs, log_folder) if match.re is _LOG else (listing.snapshots, snapshot_folder)
         if path.parent != folder:
             raise InputError(f"{path} belongs in {folder}: check which directory is dataDir and which is dataLogDir")
         status = path.stat()
         files.append(DataFile(int(match[1], 16), path, status.st_size, status.st_mtime_ns))
     return Listing(sorted(listing.snapshots), sorted(listing.logs))
+
+
+def _check_is_version_folder(folder: Path) -> None:
+    """Raise InputError if a folder has neither the name nor the contents of version-2, so that no file in it is to blame."""
+    has_data = any(_SNAPSHOT.fullmatch(path.name) or _LOG.fullmatch(path.name) for path in folder.iterdir())
+    if folder.name != VERSION_FOLDER and not has_data:
+        raise InputError(f"{folder} has no {VERSION_FOLDER} folder: check that it is ZooKeeper's dataDir or dataLogDir")
 
 
 def current_epoch(data_dir: Path) -> int:
