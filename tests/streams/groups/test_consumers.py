@@ -312,3 +312,23 @@ def test_nothing_is_left_of_the_absence_of_a_static_member(back_as: str) -> None
     room.group.tick(room.now_ms + 1)
     room.settle()
     assert room.beat(back_as).epoch == epoch
+
+
+def test_a_grant_is_withdrawn_without_waiting_for_a_busy_member_to_apply_it() -> None:
+    room = Room()
+    room.join("a")
+    room.join("b")
+    assert len(partition_keys(room.ask("a", 1).assignment)) == 2
+
+
+@pytest.mark.parametrize("back_as", ["a", "b"])
+def test_a_static_member_can_return_with_another_rebalance_timeout(back_as: str) -> None:
+    room = Room()
+    room.ask("a", JOIN_EPOCH, instance="i", rebalance_ms=1_000, topics=("t",), owned=())
+    room.ask("a", STATIC_LEAVE_EPOCH, instance="i")
+    room.join(back_as, instance="i")
+    room.join("c")
+    room.beat(back_as)
+    room.group.tick(room.now_ms + 1_000)
+    room.settle()
+    assert room.beat(back_as).error == Code.NONE

@@ -98,7 +98,6 @@ class ConsumerGroup(BaseGroup):
         self._session_deadlines: dict[str, int] = {}  # by member id
         self._revoke_deadlines: dict[str, int] = {}  # for members that must revoke partitions
         self._acknowledged: set[str] = set()  # the members that have reported owning exactly their assignment
-        self._reported: dict[str, set[PartitionKey]] = {}  # each member's partitions that it has reported since their grant
         self._answer: Callable[[HeartbeatResult], None] | None = None  # of the heartbeat that waits for a command
         self._load_members()
 
@@ -223,7 +222,7 @@ class ConsumerGroup(BaseGroup):
         pattern = heartbeat.pattern if heartbeat.pattern is not None else (row or new).pattern
         wanted = replace(row or new, topics=topics, pattern=pattern, assignor=heartbeat.assignor or (row or new).assignor)
         if heartbeat.epoch == JOIN_EPOCH:
-            wanted = replace(wanted, is_away=False)
+            wanted = replace(wanted, is_away=False, rebalance_ms=heartbeat.rebalance_ms)
         sees_other_topics = heartbeat.rights is not None and self._record_rights(wanted, heartbeat.rights)
         if wanted == row and not sees_other_topics:
             self._reconcile(heartbeat)
@@ -243,40 +242,12 @@ class ConsumerGroup(BaseGroup):
         """Move the member one step towards its target assignment, and respond."""
         row = self._rows.members[self.name, heartbeat.member]
         owned = () if heartbeat.epoch == JOIN_EPOCH else heartbeat.owned
-        self._record_report(row, heartbeat)
-        step = self._rows.step(row, None if owned is None else partition_keys(owned))
-        if step is None:
+        if self._rows.step(row, None if owned is None else partition_keys(owned)) is None:
             self._respond_with_assignment(heartbeat, heartbeat.is_full)
-        elif heartbeat.epoch != JOIN_EPOCH and self._awaits_report(row):
-            self._respond_with_assignment(heartbeat, True)
         else:
-            if not self._is_revoking(row):  # the wait for a report does not shorten the time to revoke
-                self._revoke_deadlines.pop(row.id, None)
             self._submit(
                 ReconcileMember(self.name, row.id, row.epoch, owned), lambda: self._respond_with_assignment(heartbeat, True)
             )
-
-    def _record_report(self, row: ConsumerMember, heartbeat: ConsumerHeartbeat) -> None:
-        if heartbeat.epoch == JOIN_EPOCH:
-            self._reported[row.id] = set()
-        elif heartbeat.owned is not None:
-            self._reported.setdefault(row.id, set()).update(partition_keys(heartbeat.owned))
-        if row.id in self._reported:
-            self._reported[row.id].intersection_update(self._rows.assigned_partitions(row))
-
-    def _awaits_report(self, row: ConsumerMember) -> bool:
-        """Return whether a member must give up a partition that it has not yet reported owning.
-
-        Its grant may be lost or still being applied, so a heartbeat without that partition would not prove a revocation.
-        Deleted and unsubscribed topics are exempt, because a client may be unable to resolve their ids.
-        """
-        if row.id not in self._reported:  # it may have reported to the previous coordinator, and would not do so again
-            return False
-        unreported = set(self._rows.assigned_partitions(row)).difference(self._reported[row.id], partition_keys(row.target))
-        return bool(unreported) and not self._subscribed_topics(row).isdisjoint(topic for topic, _ in unreported)
-
-    def _is_revoking(self, row: ConsumerMember) -> bool:
-        return any(self._rows.held[key].is_leaving for key in self._rows.owned_by.of(row.key))
 
     def _respond_with_assignment(self, heartbeat: ConsumerHeartbeat, is_required: bool) -> None:
         """Respond to a heartbeat, with the assignment if that `is_required` or the member has not acknowledged it.
@@ -284,7 +255,7 @@ class ConsumerGroup(BaseGroup):
         Apache Kafka sends each assignment once. But librdkafka does not ask again for a response that it has timed out on.
         """
         row = self._rows.members[self.name, heartbeat.member]
-        if self._is_revoking(row) or self._awaits_report(row):
+        if any(self._rows.held[key].is_leaving for key in self._rows.owned_by.of(row.key)):
             self._schedule(self._revoke_deadlines.setdefault(row.id, self._now_ms + row.rebalance_ms))
         else:
             self._revoke_deadlines.pop(row.id, None)
@@ -352,7 +323,6 @@ class ConsumerGroup(BaseGroup):
         self._revoke_deadlines.pop(member, None)
         self._rights.pop(member, None)
         self._acknowledged.discard(member)
-        self._reported.pop(member, None)
 
     def _expire_deadlines(self) -> None:
         if self._now_ms - self.due_ms > GROUP_LATE_MS:  # this process was paused, which is not the members' fault
