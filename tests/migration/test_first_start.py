@@ -61,7 +61,7 @@ def test_one_import_of_three_is_not_enough(nodes: list[Moved], accepts_loss: boo
     with running(*nodes):
         error = refusal(lagging)
     assert "at least 2 of the 3 voters" in output
-    assert "node 2, node 3" in error and ACCEPT in error
+    assert "node 2, node 3" in error and ACCEPT in error and "imports_required" in error
     if accepts_loss:
         assert "highest zxid" in import_on(lagging, ACCEPT)
     else:

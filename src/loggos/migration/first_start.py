@@ -30,7 +30,7 @@ from loggos.base.ids import Incarnation, NodeId
 from loggos.base.interfaces import Disk
 from loggos.base.limits import FIRST_START_LOG_MS
 from loggos.migration.import_checks import NOT_COMPARED, check_import
-from loggos.migration.import_record import DISCARD_CLUSTER, DROPPED, PENDING, ImportRecord, read_record
+from loggos.migration.import_record import DISCARD_CLUSTER, DROPPED, PENDING, RECORD, ImportRecord, read_record
 from loggos.node.peers import PeerMesh
 from loggos.node.startup import NOTHING_TO_REJOIN, ClusterMember
 from loggos.node.wire import BootstrapState, FrameType, Hello, ImportOffer
@@ -119,7 +119,8 @@ def _check_enough_imports(node: int, record: ImportRecord, hellos: list[Hello]) 
             f"this node's import may lack acknowledged writes: at least {record.imports_required} of the {len(has_imported)} "
             f"voters must have an import with transaction logs, and these have none: {missing}. Stop all nodes, run "
             f"`loggos import zookeeper` on those, and start all again. {_UNDO_WITHDRAWAL}. To accept the possible loss instead, "
-            "repeat this node's import command with --accept-missing-imports added, and start it again"
+            "repeat this node's import command with --accept-missing-imports added, and start it again. If its ZooKeeper files "
+            f"are gone, setting imports_required to 0 in its {RECORD} does the same"
         )
 
 

@@ -201,7 +201,8 @@ def _report_unlogged_epochs(unlogged: list[range], source: Source, warn: Callabl
         listed = ", ".join(map(str, epochs[:_EPOCHS_SHOWN])) + (", ..." if epochs[_EPOCHS_SHOWN:] else "")
         warn(
             f"the logs in {source.log_dir} have no transaction of epoch {listed}. That is right if nothing was written after "
-            f"that election. If another server has log.{epochs[0] * EPOCH_SIZE + 1:x}, import that server's files instead"
+            f"that election. If another server has log.{epochs[0] * EPOCH_SIZE + 1:x}, import that server's files instead, "
+            "or acknowledged writes may be lost"
         )
 
 
