@@ -9,7 +9,9 @@ import pytest
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.bench.zookeeper_files import write_log
+from loggos.migration.datadir.listing import list_files
 from loggos.migration.import_checks import check_import
+from loggos.migration.import_record import RECORD, read_record
 from loggos.migration.importer import Import
 from loggos.node.config import NodeConfig
 from tests.migration.test_datadir import Files
@@ -21,6 +23,7 @@ CHANGES = {
     "log damaged": lambda files: files.log.write_bytes(b"damaged" * 100),
     "log emptied": lambda files: files.log.write_bytes(b""),
     "later log emptied": lambda files: files.log.with_name("log.9900000001").touch(),
+    "restarted, then log lost": lambda files: (files.source.data_dir / f"version-2/snapshot.{files.txns[-1].zxid:x}").touch(),
     "later log lost": lambda files: (files.source.data_dir / "version-2/currentEpoch").write_text("153"),
 }
 
@@ -86,3 +89,22 @@ def test_a_missing_version_folder_is_named(tmp_path: Path) -> None:
     CHANGES["folder lost"](files)
     with pytest.raises(InputError, match="has no version-2 folder: check"):
         Import(files.source, SETTINGS, print)
+
+
+def test_a_stray_file_in_a_renamed_version_folder_is_named(tmp_path: Path) -> None:
+    for name in ("snapshot.1", "notes.txt"):
+        (tmp_path / name).touch()
+    with pytest.raises(InputError, match=r"notes\.txt is not a file of ZooKeeper"):
+        list_files(tmp_path, tmp_path)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_record_can_be_saved_by_any_editor(tmp_path: Path, encoding: str) -> None:
+    data = tmp_path / "node"
+    imported(Files(tmp_path), data)
+    before = read_record(data)
+    (data / RECORD).write_text((data / RECORD).read_text(), encoding, newline="\r\n")
+    assert read_record(data) == before
+    (data / RECORD).write_bytes(bytes(100))
+    with pytest.raises(ConfigError, match="cannot read"):
+        read_record(data)

@@ -18,7 +18,8 @@ from typing import Final
 import msgspec
 
 from loggos.base.engine_names import PAXOS
-from loggos.base.errors import ConfigError, DamageError
+from loggos.base.errors import ConfigError, DamageError, InputError
+from loggos.lib.tabular.text import decode_text
 from loggos.node.disaster_recovery import BEFORE_RECOVERY
 from loggos.node.wire import ImportOffer
 from loggos.storage import identity, journal
@@ -39,7 +40,7 @@ class ImportRecord(msgspec.Struct, frozen=True):
     offer: ImportOffer
     files_zxid: int  # the highest in the files, including the name of a snapshot that was skipped
     has_logs: bool  # a snapshot alone does not show which writes its server has acknowledged
-    newest_files: str = ""  # see listing.describe_newest
+    newest_files: str = ""  # compared as text, so the wording of listing.describe_newest is part of this format
     replaces_server: bool = False  # whether the files are those of the node's own server, rather than a copy
     imports_required: int = 0  # the voters that must have imported with logs before this is installed; 0 disables the check
     consensus: str = PAXOS  # for a node that copies another's import, and has no identity until then
@@ -92,6 +93,7 @@ def check_no_unused_import(directory: Path) -> None:
 def read_record(data: Path) -> ImportRecord:
     """Read imported.json in a data directory. Raises ConfigError if it is missing or damaged."""
     try:
-        return msgspec.json.decode((data / RECORD).read_bytes(), type=ImportRecord)
-    except (OSError, ValueError, msgspec.DecodeError) as error:
+        text = decode_text((data / RECORD).read_bytes(), RECORD)  # an operator may have edited it
+        return msgspec.json.decode(text, type=ImportRecord)
+    except (OSError, ValueError, InputError, msgspec.DecodeError) as error:
         raise ConfigError(f"cannot read {data / RECORD}: {error}: run `loggos import zookeeper` again") from None
