@@ -77,8 +77,8 @@ def running(*nodes: Moved) -> Iterator[Ensemble[Moved]]:
 
 def servers(folder: Path, *roles: str) -> list[Moved]:
     """Write a zoo.cfg and a myid for each role, with the directories that `Files` fills."""
-    base = reserved_base(len(roles))
-    nodes = [Moved(n + 1, folder / f"server{n + 1}", base + 10 * n) for n in range(len(roles))]
+    blocks = [reserved_base(7) for _ in roles[::7]]  # one reservation covers at most seven nodes
+    nodes = [Moved(n + 1, folder / f"server{n + 1}", blocks[n // 7] + 10 * (n % 7)) for n in range(len(roles))]
     members = [f"server.{node.number}={HOST}:{node.port + 1}:{node.port + 2}:{roles[node.number - 1]}" for node in nodes]
     for node in nodes:
         (node.folder / "data").mkdir(parents=True)
