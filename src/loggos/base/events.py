@@ -104,6 +104,13 @@ class NodeDrainChanged(Event, frozen=True, tag="NodeDrainChanged"):
     is_draining: bool
 
 
+class NodeMaintenanceChanged(Event, frozen=True, tag="NodeMaintenanceChanged"):
+    """A node has entered or left maintenance, in which it keeps its data but hands over its leaderships and tasks."""
+
+    node: int
+    is_in_maintenance: bool
+
+
 class UserRemoved(Event, frozen=True, tag="UserRemoved"):
     """A user was removed. A later user may get the same name."""
 

@@ -4,7 +4,8 @@ A process registers itself and receives an epoch, which is the index of that ent
 When the registration is fenced, other state machines are notified by an event (base/events.py), so they reject its late commands.
 Registering again fences the previous epoch. failure_detector.py decides when to fence. Clients find all service addresses here.
 
-Once the cluster's members have changed, it also lists the nodes, for services that cannot ask the consensus engine.
+Once the cluster's members have changed, it also lists the nodes, for services that cannot ask the consensus engine. It records
+which nodes are being drained or are in maintenance, and which node has the turn to restart.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from loggos.base.events import (
     NodeDataAbandoned,
     NodeDrainChanged,
+    NodeMaintenanceChanged,
     NodeRemoved,
     NodeReplaced,
     RegistrationDraining,
@@ -32,6 +34,7 @@ from loggos.base.table import Record, Table
 MEMBERS: Final = 2  # the state machine's id
 LEVEL: Final = 4
 DRAIN_LEVEL: Final = 5  # the feature level from which nodes can be drained
+MAINTENANCE_LEVEL: Final = 6  # the feature level from which maintenance and restart turns are recorded
 
 RegistrationKey = tuple[int, str]  # node, kind
 
@@ -127,6 +130,19 @@ class Drain(Record, frozen=True):
     is_cancelled: bool = False
 
 
+class Maintenance(Record, frozen=True):
+    """An operator's request that a node keeps its data, but leads nothing and runs no task that another node can take."""
+
+    node: int
+
+
+class RestartTurn(Record, frozen=True):
+    """The exclusive permission for a node to restart, until `until_ms` on the cluster's clock."""
+
+    node: int
+    until_ms: int
+
+
 class Register(Command, frozen=True, tag=1):
     """The command that registers a broker or block store process. Its result is the registration's epoch.
 
@@ -199,6 +215,29 @@ class CancelDrain(Command, frozen=True, tag=11):
     node: int
 
 
+class SetMaintenance(Command, frozen=True, tag=20):
+    """The command that starts or ends the maintenance of a node. It may be repeated, and needs MAINTENANCE_LEVEL."""
+
+    node: int
+    is_in_maintenance: bool
+
+
+class TakeRestartTurn(Command, frozen=True, tag=21):
+    """The command that gives a node the turn to restart for `duration_ms`, unless another node has it.
+
+    Its result is the node that has the turn afterwards. It needs MAINTENANCE_LEVEL.
+    """
+
+    node: int
+    duration_ms: int
+
+
+class ReleaseRestartTurn(Command, frozen=True, tag=22):
+    """The command that ends a node's turn to restart, if it has the turn. It needs MAINTENANCE_LEVEL."""
+
+    node: int
+
+
 class MembersStateMachine(TableStateMachine):
     """The table of registered broker and block store processes, by node and kind of process. Fenced ones stay in it."""
 
@@ -206,13 +245,15 @@ class MembersStateMachine(TableStateMachine):
     LEVEL = LEVEL
     EMITS = (
         *(RegistrationLive, RegistrationDraining, RegistrationFenced),
-        *(NodeRemoved, NodeReplaced, NodeDataAbandoned, NodeDrainChanged),
+        *(NodeRemoved, NodeReplaced, NodeDataAbandoned, NodeDrainChanged, NodeMaintenanceChanged),
     )
 
     def __init__(self) -> None:
         self.registrations: Table[RegistrationKey, Registration] = Table(Registration, lambda registration: registration.key)
         self.nodes: Table[int, NodeInfo] = Table(NodeInfo, lambda info: info.node)  # empty until the members first change
         self.drains: Table[int, Drain] = Table(Drain, lambda drain: drain.node)
+        self.maintenance: Table[int, Maintenance] = Table(Maintenance, lambda mark: mark.node)
+        self.restart_turns: Table[int, RestartTurn] = Table(RestartTurn, lambda turn: turn.node)  # at most one row
         handlers: dict[type[Command], CommandHandler] = {
             Register: self._register,
             ChangeState: self._change,
@@ -220,8 +261,11 @@ class MembersStateMachine(TableStateMachine):
             ChangeNodes: self._change_nodes,
             StartDrain: self._start_drain,
             CancelDrain: self._cancel_drain,
+            SetMaintenance: self._set_maintenance,
+            TakeRestartTurn: self._take_restart_turn,
+            ReleaseRestartTurn: self._release_restart_turn,
         }
-        super().__init__((self.registrations, self.nodes, self.drains), handlers)
+        super().__init__((self.registrations, self.nodes, self.drains, self.maintenance, self.restart_turns), handlers)
 
     @property
     def has_changed(self) -> bool:
@@ -233,6 +277,10 @@ class MembersStateMachine(TableStateMachine):
         drain = self.drains.get(node)
         return None if drain is None or drain.is_cancelled else drain
 
+    def restart_turn(self, cluster_ms: int) -> RestartTurn | None:
+        """Return the turn to restart that is in effect at this time on the cluster's clock, or None."""
+        return next((turn for turn in self.restart_turns if turn.until_ms > cluster_ms), None)
+
     def current(self, node: int, kind: str, epoch: int) -> Registration | None:
         """Return the registration if it has this epoch and is not fenced, otherwise None."""
         registration = self.registrations.get((node, kind))
@@ -241,8 +289,7 @@ class MembersStateMachine(TableStateMachine):
     def _register(self, command: Register, index: Index, stamps: Stamps) -> int:
         if not command.kind or command.timeout_ms <= 0:
             raise CommandRejectedError("a registration needs a kind and a positive timeout")
-        if len(self.nodes) and command.node not in self.nodes:
-            raise CommandRejectedError(f"node {command.node} is not a member of the cluster")
+        self._require_member(command.node)
         former = self.registrations.get((command.node, command.kind))
         present = former.epoch if former is not None else 0
         if present != command.former:
@@ -289,6 +336,9 @@ class MembersStateMachine(TableStateMachine):
         for info in command.nodes:
             if self.nodes.get(info.node) != info:
                 self.nodes.put(info)
+        for node in (*command.removed, *command.replaced):
+            self._end_maintenance(node)
+            self._end_restart_turn(node)
         for node in command.removed:
             self._drop_node(node)
         for node in command.replaced:
@@ -316,8 +366,7 @@ class MembersStateMachine(TableStateMachine):
 
     def _start_drain(self, command: StartDrain, index: Index, stamps: Stamps) -> int:
         node = command.drain.node
-        if len(self.nodes) and node not in self.nodes:
-            raise CommandRejectedError(f"node {node} is not a member of the cluster")
+        self._require_member(node)
         self.drains.put(command.drain)
         self.emit(NodeDrainChanged(node, is_draining=True))
         return 0
@@ -328,6 +377,42 @@ class MembersStateMachine(TableStateMachine):
         self.drains.put(Drain(command.node, is_cancelled=True))
         self.emit(NodeDrainChanged(command.node, is_draining=False))
         return 0
+
+    def _set_maintenance(self, command: SetMaintenance, index: Index, stamps: Stamps) -> int:
+        self._require_member(command.node)
+        if not command.is_in_maintenance:
+            self._end_maintenance(command.node)
+        elif command.node not in self.maintenance:
+            self.maintenance.put(Maintenance(command.node))
+            self.emit(NodeMaintenanceChanged(command.node, is_in_maintenance=True))
+        return 0
+
+    def _end_maintenance(self, node: int) -> None:
+        if node in self.maintenance:
+            self.maintenance.drop(node)
+            self.emit(NodeMaintenanceChanged(node, is_in_maintenance=False))
+
+    def _take_restart_turn(self, command: TakeRestartTurn, index: Index, stamps: Stamps) -> int:
+        self._require_member(command.node)
+        turn = self.restart_turn(stamps.cluster_ms)
+        if turn is not None and turn.node != command.node:
+            return turn.node
+        for former in list(self.restart_turns):
+            self.restart_turns.drop(former.node)
+        self.restart_turns.put(RestartTurn(command.node, stamps.cluster_ms + command.duration_ms))
+        return command.node
+
+    def _release_restart_turn(self, command: ReleaseRestartTurn, index: Index, stamps: Stamps) -> int:
+        self._end_restart_turn(command.node)
+        return 0
+
+    def _end_restart_turn(self, node: int) -> None:
+        if node in self.restart_turns:
+            self.restart_turns.drop(node)
+
+    def _require_member(self, node: int) -> None:
+        if len(self.nodes) and node not in self.nodes:
+            raise CommandRejectedError(f"node {node} is not a member of the cluster")
 
     def _require_current(self, command: ChangeState | Fence) -> Registration:
         registration = self.current(command.node, command.kind, command.epoch)
