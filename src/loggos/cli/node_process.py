@@ -33,6 +33,8 @@ from loggos.host.environment import FailureHandler, HostEnvironment
 from loggos.host.logs import EventLog, capture_logging
 from loggos.host.loop import disable_full_gc, freeze_gc, run
 from loggos.host.signals import stop_signals
+from loggos.lib.sd_notify import Notifier
+from loggos.local.readiness import report_readiness
 from loggos.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import, is_first_start_after_import
 from loggos.node.config import NodeConfig
 from loggos.node.disaster_recovery import has_retired_log
@@ -55,11 +57,13 @@ MakeEnvironment = Callable[[str, FailureHandler], HostEnvironment]  # takes the 
 class StartupReporter:
     """Reports to a node's parent process, as JSON lines on a pipe, that the node accepts clients or why it cannot start.
 
-    Without a pipe, only a failure is reported, on standard error. With one, the parent prints the messages.
+    Without a pipe, only a failure is reported, on standard error. With one, the parent prints the messages. `systemd` reports to
+    the service manager instead, if that is the parent.
     """
 
     def __init__(self, pipe: int | None) -> None:
         self._pipe = pipe
+        self.systemd = Notifier(os.environ)
 
     def report_failure(self, reason: str, exit_code: int) -> None:
         """Report that the node cannot start."""
@@ -121,6 +125,8 @@ class NodeProcess:
         refused = lambda: node.member.metrics.count("console_connections_refused")
         console = HttpServer(console_pages(node), limits.console, refused, OriginCheck(self.config), Gateway(node))
         starting = self._env.spawner.spawn(self._start(node, console), "start")
+        if self.reporter.systemd.is_enabled:
+            self._env.spawner.spawn(report_readiness(node, self.reporter.systemd), "readiness")
         await self._stop.wait()
         if self.exit_code != EXIT_OK:
             return self.exit_code

@@ -24,6 +24,11 @@ class Notifier:
         environment.pop("WATCHDOG_PID", None)
         self.watchdog_interval_s = int(timeout_us) / 1e6 / _PINGS_PER_TIMEOUT if timeout_us.isdecimal() else None
 
+    @property
+    def is_enabled(self) -> bool:
+        """Whether a service manager expects notifications."""
+        return bool(self._address)
+
     def send(self, *assignments: str) -> None:
         """Send assignments such as "READY=1", without blocking. systemd reports one that never arrives as a timeout."""
         if self._address:

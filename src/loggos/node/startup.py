@@ -142,6 +142,7 @@ class ClusterMember:
         self.log = log
         self.metrics = Metrics()
         self.volume_bytes = 0  # the size of the data directory's volume, measured by `start`
+        self.is_loaded = False  # the data directory has been read, or is empty, so that only other nodes can delay this one
         self.replica: Replica | None = None
         self.membership: MembershipManager | None = None  # exists once the replica does
         self.may_start_empty = True  # False if the directory holds blocks or partitions that only a recovered state accounts for
@@ -183,11 +184,13 @@ class ClusterMember:
             self.mesh.hello = self._hello_for(opened)
         await self.mesh.start(self.config.host, self._peer_port())
         if opened is None:
+            self.is_loaded = True
             opened = await self._open_new(await self._first_identity())
             await self.roster.set_cluster(opened.identity.cluster_id)
             self.mesh.update_hello(self._hello_for(opened))
             self._hellos = {node: hello for node, hello in self._hellos.items() if not self.mesh.is_foreign(hello)}
         await self._run(opened, attach)
+        self.is_loaded = True
 
     async def _load(self) -> Identity | None:
         """Read the node's identity file, which holds its node id and cluster id, from its data directory.
