@@ -13,7 +13,7 @@ from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client, node_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
-from loggos.cli.members_client import call_repeatable, find_member, refresh_profile, wait_for_drain
+from loggos.cli.members_client import call_repeatable, confirm, find_member, refresh_profile, wait_for_drain
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.membership import (
@@ -29,6 +29,7 @@ from loggos.client.membership import (
     key_warning,
     member_id,
     removal_obstacle,
+    shown_join_command,
     voter_warnings,
 )
 
@@ -71,13 +72,6 @@ def _open(profile: Path | None, console: str, secrets: Path | None, config_dir: 
     return session
 
 
-def _confirm(description: str, yes: bool) -> None:
-    from loggos.cli.recover import confirm
-
-    if not yes and not confirm(description, yes):
-        raise CommandError(Situation.REJECTED, "nothing was changed")
-
-
 def _row(member: Member) -> tuple[str, ...]:
     data = member["data"]
     counts = (str(data["partitions"]), str(data["held_blocks"])) if data else ("", "")
@@ -115,7 +109,7 @@ def ls(
 
 
 def _print_join_command(issued: dict[str, Any], as_json: bool) -> None:
-    print(json.dumps({**issued, "command": join_command(issued)}) if as_json else join_command(issued))
+    print(json.dumps({**issued, "command": join_command(issued)}) if as_json else shown_join_command(issued))
 
 
 @members_app.command()
@@ -208,7 +202,7 @@ def remove(
     if accept_loss and (loss := describe_loss(progress)):
         lines.append(f"It has the last copy of {loss}. What it cannot hand over is lost permanently.")
     warnings = voter_warnings([each for each in session.members if each is not member])
-    _confirm("\n".join([*lines, "It will be drained and removed.", *(f"Afterwards, {each}." for each in warnings)]), yes)
+    confirm("\n".join([*lines, "It will be drained and removed.", *(f"Afterwards, {each}." for each in warnings)]), yes)
 
     call_repeatable(api, "members/drain", **request)
     progress = wait_for_drain(api, member, lambda each: each["can_remove"])
@@ -219,7 +213,7 @@ def remove(
         warnings.append(f"the last copy of {loss} is gone; `loggos fs fsck` lists the damaged files")
     if api.profile is not None:
         warnings.append(key_warning(node))
-    done = f"Removed node {node}. It stops by itself; if systemd runs it, run `systemctl disable --now loggos` on its machine."
+    done = f"Removed node {node}. It stops by itself. `sudo loggos uninstall --purge` on its machine deletes its files."
     print(json.dumps({"removed": node, "data": progress, "warnings": warnings}) if as_json else done)
     for warning in warnings:
         warn(warning)
@@ -255,7 +249,7 @@ def replace(
     member = find_member(session.members, node)
     api = avoiding(session.api, session.members, member)
     if accept_loss and (loss := describe_loss(call_repeatable(api, "members/progress", **member_id(member)))):
-        _confirm(f"Node {node} has the last copy of {loss}, which will be lost permanently.", yes)
+        confirm(f"Node {node} has the last copy of {loss}, which will be lost permanently.", yes)
         warn(f"the last copy of {loss} is lost when the machine joins; `loggos fs fsck` then lists the damaged files")
     request = {"lifetime_ms": expires_minutes * 60_000, "replaces": member_id(member), "accept_loss": accept_loss}
     _print_join_command(call_repeatable(api, "members/token", **request), as_json)

@@ -41,6 +41,14 @@ def call_repeatable(api: AdminClient, route: str, **arguments: Any) -> Any:
             time.sleep(_RETRY_S)
 
 
+def confirm(description: str, yes: bool) -> None:
+    """Print the description and ask for confirmation, unless `yes`. Raises CommandError if the answer is no."""
+    from loggos.cli import recover
+
+    if not yes and not recover.confirm(description, yes):
+        raise CommandError(Situation.REJECTED, "nothing was changed")
+
+
 def find_member(members: Sequence[Member], node: int) -> Member:
     """Return the member with this id. Raises CommandError if there is none."""
     for member in members:

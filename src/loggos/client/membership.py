@@ -23,6 +23,16 @@ def join_command(issued: Mapping[str, Any]) -> str:
     return f"loggos join {issued['address']} {issued['token']}"
 
 
+def with_install(command: str) -> str:
+    """Return a join command as it is run on a machine whose node becomes a system service."""
+    return f"sudo {command} --install"
+
+
+def shown_join_command(issued: Mapping[str, Any]) -> str:
+    """Return the join command for a person. It installs the node if the node that has issued the token is installed."""
+    return with_install(join_command(issued)) if issued.get("is_installed") else join_command(issued)
+
+
 def member_id(member: Member) -> dict[str, int]:
     """Return the arguments that identify a cluster member in an admin API call: its id, and the log slot in which it joined."""
     return {"node": member["node"], "joined": member["joined"]}

@@ -6,6 +6,7 @@ repeat.
 
 from __future__ import annotations
 
+import os
 from typing import Any, Final
 
 import msgspec
@@ -158,7 +159,8 @@ async def issue_token(call: Call, arguments: TokenRequest) -> dict[str, Any]:
     command = IssueToken(sha256, fingerprint, arguments.lifetime_ms, replaced.node, replaced.joined, arguments.accept_loss)
     expires_ms = await node.security.change(command)
     call.audit("issue join token", replaces=replaced.node, expires_ms=expires_ms)
-    return {"token": token.text, "address": node.config.console_address, "expires_ms": expires_ms}
+    is_installed = "LOGGOS_INSTALLED" in os.environ  # set by the node's unit
+    return {"token": token.text, "address": node.config.console_address, "expires_ms": expires_ms, "is_installed": is_installed}
 
 
 async def revoke_tokens(call: Call, arguments: Arguments) -> dict[str, int]:

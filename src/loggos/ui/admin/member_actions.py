@@ -101,8 +101,8 @@ class RemoveMember(_MemberAction, frozen=True):
             sentences.append(f"The last copy of {loss} is gone; `loggos fs fsck` lists the damaged files.")
         if api.profile is not None:
             sentences.append(f"Note that {membership.key_warning(self.node)}.")
-        sentences.append("It stops by itself. If systemd runs it, run this on its machine.")
-        return Done(" ".join(sentences), "/members", "systemctl disable --now loggos")
+        sentences.append("It stops by itself. To delete its files, run this on its machine.")
+        return Done(" ".join(sentences), "/members", "sudo loggos uninstall --purge")
 
 
 def _wait_briefly(api: AdminClient, member: Member) -> Progress:
@@ -127,4 +127,4 @@ class IssueJoinCommand(Action, frozen=True):
     def run(self, request: Request) -> Done:
         issued = request.clients.admin.call("members/token", lifetime_ms=self.minutes * 60_000)
         message = f"Run this on the machine within {counted(self.minutes, 'minute')}. Keep it secret: it gives full access, once."
-        return Done(message, shown_once=membership.join_command(issued))
+        return Done(message, shown_once=membership.shown_join_command(issued))
