@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
+import venv
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -149,3 +150,39 @@ def test_eviction_keeps_what_is_needed_or_recent(tmp_path: Path) -> None:
         os.utime(environments.path(lock * 64) / "loggos-complete", (0, time.time() - age_s))
     environments.evict(["f" * 64])
     assert {path.name[0] for path in tmp_path.iterdir()} == set("abcf")
+
+
+def ensure_after_update(root: Path, update: str, name: str = "") -> str:
+    """Ask for an environment in a fresh process that first runs `update`. Return the path that it built, or ""."""
+    program = f"""
+import pathlib, sys, sysconfig, venv
+{update}
+from loggos.fleet.code.environments import Environments
+Environments(pathlib.Path({str(root)!r})).ensure("a" * 64, lambda path: (venv.create(path, symlinks=True), print(path)), {name!r})
+"""
+    return subprocess.check_output([sys.executable, "-c", program], text=True).strip()
+
+
+def test_only_another_abi_rebuilds_an_environment_and_its_path_stays(tmp_path: Path) -> None:
+    path = Environments(tmp_path).path("a" * 64)
+    assert ensure_after_update(tmp_path, "") == str(path)
+    assert ensure_after_update(tmp_path, "sys.version = sys.version.replace(':', ':1')") == ""
+    write_files(path, {"lib/python3.1/site-packages/in_use.py": ""})
+    assert ensure_after_update(tmp_path, "sysconfig.get_config_vars()['SOABI'] = 'cpython-399'") == str(path)
+    assert (path / "lib/python3.1/site-packages/in_use.py").exists()
+
+
+def test_an_environment_is_built_where_an_agent_of_another_release_expects_it(tmp_path: Path) -> None:
+    name = f"{'a' * 24}-01234567"
+    assert ensure_after_update(tmp_path, "", name) == str(tmp_path / name)
+    assert ensure_after_update(tmp_path, "", f"{'b' * 24}-01234567") == str(Environments(tmp_path).path("a" * 64))
+
+
+def test_an_environment_follows_an_interpreter_that_has_moved(tmp_path: Path) -> None:
+    environments = Environments(tmp_path)
+    environments.ensure("a" * 64, lambda path: venv.create(path, symlinks=True))
+    python = environments.path("a" * 64) / "bin/python"
+    python.unlink()
+    python.symlink_to(tmp_path / "uninstalled/python")
+    environments.ensure("a" * 64, lambda _: pytest.fail("the packages are still valid"))
+    assert subprocess.check_output([python, "-c", "import sys; print(sys.prefix)"], text=True).strip() == str(python.parents[1])

@@ -1,7 +1,10 @@
-"""A node's cache of virtual environments: one for each lock, Python and platform, whatever the workload is called (ray#41827).
+"""A node's cache of virtual environments: one for each lock, whatever the workload is called (ray#41827).
 
 A virtual environment cannot be moved. So it is built in place under a file lock, and marked as complete last. It is layered over
 the node's environment: its own packages come first, and `import loggos` finds the node's.
+
+Python may be updated while the agent runs, so an environment's name says nothing about its version. The mark records the ABI for
+which the packages were installed, and each task's `prepare`, which is a fresh process, compares that with its own.
 """
 
 from __future__ import annotations
@@ -41,24 +44,35 @@ class Environments:
         self._root = root
 
     def path(self, lock: str) -> Path:
-        """Return where the environment for the lock with this digest is, for the Python of this process."""
-        python = repr((sys.version, sys.executable, sysconfig.get_platform())).encode()
-        return self._root / f"{lock[:LOCK_CHARS]}-{hashlib.sha256(python).hexdigest()[:8]}"
+        """Return where the environment for the lock with this digest is, for this installation of Loggos."""
+        return self._root / f"{lock[:LOCK_CHARS]}-{hashlib.sha256(os.fsencode(sys.prefix)).hexdigest()[:8]}"
 
-    def ensure(self, lock: str, build: Callable[[Path], None]) -> None:
-        """Call `build` with the environment's path, unless the environment is complete or another process completes it."""
-        path = self.path(lock)
+    def ensure(self, lock: str, build: Callable[[Path], None], name: str = "") -> None:
+        """Call `build` with the environment's path, unless it is complete for this Python or another process completes it.
+
+        `name` is what the task's agent calls the environment. An agent of another release may differ from `path` in that.
+        """
+        path = self._root / name if name.startswith(f"{lock[:LOCK_CHARS]}-") else self.path(lock)
+        mark = path / _COMPLETE
+        abi = f"{sysconfig.get_config_var('SOABI')} {sysconfig.get_platform()}"
         self._root.mkdir(parents=True, exist_ok=True)
         with _exclusively(path, fcntl.LOCK_EX):
-            if not (path / _COMPLETE).exists():
-                shutil.rmtree(path, ignore_errors=True)
-                try:
-                    build(path)
-                    _sync_tree(path)
-                except BaseException:
-                    shutil.rmtree(path, ignore_errors=True)
-                    raise
-            (path / _COMPLETE).touch()
+            if mark.exists() and mark.read_text() in (abi, ""):  # the marks of 0.7.0 are empty
+                _follow_interpreter(path)
+                mark.touch()
+                return
+            # The packages of another minor version stay, because running tasks may still import them.
+            outdated = [path / "bin", _packages(path)] if mark.exists() else [path]
+            mark.unlink(missing_ok=True)
+            _remove(outdated)
+            try:
+                build(path)
+                mark.with_suffix(".next").write_text(abi)
+                _sync_tree(path)
+            except BaseException:
+                _remove(outdated)
+                raise
+            mark.with_suffix(".next").rename(mark)
 
     def evict(self, needed: Collection[str]) -> None:
         """Remove the environments of all locks but the `needed` ones, except those that were used last or are being built."""
@@ -81,6 +95,24 @@ def _exclusively(path: Path, operation: int) -> Iterator[None]:
             if os.fstat(guard.fileno()).st_nlink:
                 yield
                 return
+
+
+def _remove(folders: Collection[Path]) -> None:
+    for folder in folders:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _packages(path: Path) -> Path:
+    return Path(sysconfig.get_path("purelib", "venv", {"base": str(path)}))
+
+
+def _follow_interpreter(path: Path) -> None:
+    """Link an environment to the node's interpreter if that has moved. uv and pyenv give each patch release its own folder."""
+    interpreter = os.path.realpath(getattr(sys, "_base_executable", sys.executable))
+    if (path / "pyvenv.cfg").exists() and os.path.realpath(path / "bin" / "python") != interpreter:
+        for link in filter(Path.is_symlink, list((path / "bin").iterdir())):
+            link.unlink()
+        venv.EnvBuilder(symlinks=True, upgrade=True).create(path)
 
 
 def _last_use_s(path: Path) -> float:
@@ -138,7 +170,7 @@ def build_environment(path: Path, folder: Path, environment: Mapping[str, str], 
 
 def _layer_over_node(path: Path) -> None:
     """Make the node's packages and their commands available in an environment, behind its own."""
-    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(path)}))
+    packages = _packages(path)
     folders = [folder for folder in (site.getusersitepackages(), *site.getsitepackages()) if folder in sys.path]
     # Python reads these files in the order of their names. `addsitedir` also finds packages that are installed as editable.
     (packages / "zz-loggos-node.pth").write_text("".join(f"import site; site.addsitedir({folder!a})\n" for folder in folders))

@@ -45,7 +45,7 @@ def _ensure_environment(archive: IO[bytes], root: Path, lock: str, needed: Seque
             raise InputError("the locked requirements are not those that were submitted: apply the folder again")
     environments = Environments(root)
     environments.evict([lock, *needed])
-    environments.ensure(lock, build)
+    environments.ensure(lock, build, Path(os.environ.get("VIRTUAL_ENV", "")).name)
 
 
 def _log(line: str) -> None:
