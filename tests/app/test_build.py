@@ -75,6 +75,7 @@ def test_the_members_are_said_as_zookeeper_says_them() -> None:
         "server.3=127.0.0.1:2205:2206:observer;127.0.0.1:2201\n"
         "version=0"
     )
+    assert members_text(three, None).startswith(b"server.1=127.0.0.1:2185:2186:participant\nserver.2=")
     assert members_text(three, {**clients, NodeId(3): ""}) == b""
     assert members_text({NodeId(1): three[NodeId(1)]}, {NodeId(1): "127.0.0.1:2181"}) == b""
 

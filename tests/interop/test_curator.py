@@ -14,6 +14,7 @@ from tests.skip_ledger import has_java_compiler
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 
 PROGRAM = Path(__file__).with_name("java") / "Follow.java"
+PUBLISHING = {"publish_client_addresses": True}
 
 
 def test_curator_knows_all_servers_by_one(tmp_path: Path) -> None:
@@ -23,7 +24,7 @@ def test_curator_knows_all_servers_by_one(tmp_path: Path) -> None:
     if classes is None:
         pytest.skip("no Curator from Maven")
     log = tmp_path / "curator.log"
-    with Cluster.running(tmp_path / "cluster", nodes=5) as cluster, log.open("wb") as errors:
+    with Cluster.running(tmp_path / "cluster", 5, PUBLISHING) as cluster, log.open("wb") as errors:
         told = cluster.followers()[0]
         command = [*zookeeper.JAVA, "-cp", classes, str(PROGRAM), cluster[told].address]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True) as curator:

@@ -31,5 +31,5 @@ def test_mntr_of_leader_and_follower_and_the_members_in_the_tree(tmp_path: Path)
         with_members.stop()
         with_members.close()
         nodes = cluster.nodes.items()
-        ours = [f"server.{n}={HOST}:{one.ports.peer}:{one.ports.peer + 1}:participant;{one.address}" for n, one in nodes]
+        ours = [f"server.{n}={HOST}:{one.ports.peer}:{one.ports.peer + 1}:participant" for n, one in nodes]
         assert lines == [*ours, "version=0"]

@@ -113,7 +113,8 @@ def test_the_cluster_starts_from_the_newest_import(tmp_path: Path) -> None:
             path, stat = client.call("create2", b"/logged/container/lock-", b"", OPEN, 3)
             assert path.endswith(b"-0000000001") and seen < stat["czxid"] < 2**53
             client.call("getData", b"/logged/acl", False, error=-102)
-            assert str(newest.port).encode() in client.call("getData", b"/zookeeper/config", False)[0]
+            members = client.call("getData", b"/zookeeper/config", False)[0].decode()
+            assert f"server.3={HOST}:{newest.port + 1}:" in members and ";" not in members
             assert client.call("getData", b"/zookeeper/quota/logged/zookeeper_stats", False)[0].startswith(b"count=10,")
             client.send(client.encode("setWatches", (seen, (b"/logged/m",), (), (b"/logged/container",)))[1])
             assert client.receive("setWatches", 0).path == b"/logged/container"  # the watch on the unchanged znode stays

@@ -15,21 +15,24 @@ from loggos.node.replica import Replica
 PORT_MAX: Final = 65_535
 
 
-def members_text(nodes: Mapping[NodeId, NodeInfo], client_addresses: Mapping[NodeId, str], version: int = 0) -> bytes:
+def members_text(nodes: Mapping[NodeId, NodeInfo], client_addresses: Mapping[NodeId, str] | None, version: int = 0) -> bytes:
     """Return the content of /zookeeper/config in ZooKeeper's format. `version` is the log slot of the last change of members.
 
-    Clients that track it connect only to the addresses that it lists. So it lists all nodes or is empty, as it is for a
+    `client_addresses` is None unless they are to be published (docs/decisions/0047-client-addresses.md). Curator connects only to
+    the addresses that are listed, so the text is empty until all are known. It is also empty for a single node, as for a
     standalone server. ZooKeeper's format has two peer ports, which must differ. Loggos has only one, so the second is a
     placeholder that is never dialled.
     """
-    if len(client_addresses) == 1 or not all(client_addresses.values()):
+    is_incomplete = client_addresses is not None and not all(client_addresses.values())
+    if len(nodes) <= 1 or is_incomplete:
         return b""
     lines = []
     for node, info in nodes.items():
         host, port = parse_address(info.address)
         role = "participant" if info.is_voter else "observer"
         other = port + 1 if port < PORT_MAX else port - 1
-        lines.append(f"server.{node}={bracketed(host)}:{port}:{other}:{role};{client_addresses[node]}")
+        client = "" if client_addresses is None else f";{client_addresses[node]}"
+        lines.append(f"server.{node}={bracketed(host)}:{port}:{other}:{role}{client}")
     return "\n".join([*lines, f"version={version:x}"]).encode()
 
 

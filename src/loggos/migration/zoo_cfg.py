@@ -86,6 +86,8 @@ class _Translation:
         table["host"] = host
         table["ports"] = {"zookeeper": client_port, "console": self._admin_port(str(host), client_port)}
         table["coordination"] = self._coordination()
+        if len(servers) > 1 and all(server.client_port for server in servers):  # ZooKeeper publishes those of server lines only
+            table["coordination"]["publish_client_addresses"] = True
         for key, value in self._changes.items():
             is_section = isinstance(value, dict) and isinstance(table.get(key), dict)
             table[key] = table[key] | value if is_section else value

@@ -80,6 +80,9 @@ class CoordinationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     four_letter_words: tuple[str, ...] = ()
     """ZooKeeper's `4lw.commands.whitelist`. If it is empty, the default words are answered. Loggos's own commands need `srvr`,
     and find the node's other ports with `conf`."""
+    publish_client_addresses: bool = False
+    """List the nodes' client addresses in `/zookeeper/config`. Curator replaces its connection string with them, and its older
+    releases lose their chroot in doing so. Give all nodes the same value."""
 
     @property
     def session_range_ms(self) -> tuple[int, int]:

@@ -95,10 +95,11 @@ class CoordinationNodeService(NodeService):
         context = self._context
         env = self._context.env
         roster = self._roster
+        publishes = context.config.coordination.publish_client_addresses
         options = replace(
             service_options(context.config, context.limits),
             extra_stats=lambda: extra_monitor_values(roster.nodes, env, replica),
-            members=lambda: members_text(roster.nodes, context.client_addresses(), roster.slot),
+            members=lambda: members_text(roster.nodes, context.client_addresses() if publishes else None, roster.slot),
             refuses_writes=lambda: replica.write_rejection_reason,
             crash_loop=context.crash_loop,
             is_enforced=lambda: context.access.is_enforced,
