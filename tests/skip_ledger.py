@@ -26,7 +26,8 @@ ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")  # Debian's package
 OPENB = Path(__file__).resolve().parents[2] / "shared" / "data" / "openb"  # a trace, unless LOGGOS_OPENB names it
 
 
-RELEASES = {"a63df9d": 3, "c2ea9b6": 4}  # the commits that users have, oldest first, with their feature levels
+# The commits that users have, oldest first, with their feature levels.
+RELEASES = {"a63df9d": 3, "c2ea9b6": 4, "0ca8ef90": 5}
 RELEASED = next(iter(RELEASES))  # a history that has the oldest has them all
 DESCRIPTORS_WANTED = 10_200  # of the test that opens ten thousand connections
 

@@ -199,7 +199,7 @@ def test_a_node_of_the_other_engine_stops_and_joins_once_corrected(tmp_path: Pat
 
 @pytest.mark.full
 @pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history")
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", [commit for commit, level in RELEASES.items() if level < 5])  # those without Raft
 def test_a_released_node_refuses_a_raft_directory_and_raft_peers(tmp_path: Path, commit: str) -> None:
     with configured(tmp_path, "raft", "raft", "raft") as cluster:
         start_all(cluster)
