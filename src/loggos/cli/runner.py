@@ -24,7 +24,9 @@ def _port_range(text: str) -> tuple[int, int]:
 def runner(
     directory: Annotated[Path, Option(metavar="DIR", help="The runner's directory, which is the node's fleet.directory")],
     ports: Annotated[str, Option(metavar="FIRST-LAST", help="Ports that tasks are given")] = _DEFAULT_PORTS,
-    hide: Annotated[list[Path] | None, Option(metavar="DIR", help="A directory that tasks must not read; repeatable")] = None,
+    hide: Annotated[
+        list[Path] | None, Option(metavar="DIR", readable=False, help="A directory that tasks must not read; repeatable")
+    ] = None,
 ) -> None:
     """Run the process that starts a node's tasks, until SIGTERM stops it and them.
 

@@ -4,7 +4,9 @@ import asyncio
 import itertools
 import os
 import shutil
+import socket
 import subprocess
+import tempfile
 import time
 from contextlib import contextmanager
 from functools import cache
@@ -16,6 +18,7 @@ from loggos.fleet.runner.client import RunnerClient, shut_down_runner
 from loggos.fleet.runner.containers import find_runc
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.processes import descendants, read_process
+from loggos.fleet.runner.settings import RunnerSettings
 
 DEADLINE_S = 60
 _ids = itertools.count(1)
@@ -135,3 +138,20 @@ def runner_in(directory, **settings):
     finally:
         shut_down_runner(directory, grace_ms=0)
     assert harness.layout.own_log.read_text() == ""
+
+
+@contextmanager
+def managed_runner(directory, wrapper=(), **settings):
+    """Run a runner as a service manager does. The harness has its `process`, and the socket of its `notifications`."""
+    harness = Harness(directory, may_start=False)
+    command = [*wrapper, *RunnerSettings(str(directory), **settings).command()]
+    with tempfile.TemporaryDirectory() as short, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as harness.notifications:
+        harness.notifications.bind(f"{short}/notify")
+        harness.notifications.settimeout(DEADLINE_S)
+        variables = {**os.environ, "NOTIFY_SOCKET": f"{short}/notify", "WATCHDOG_USEC": "60000000"}
+        with subprocess.Popen(command, env=variables) as harness.process:
+            try:
+                assert harness.notifications.recv(4096) == b"READY=1"
+                yield harness
+            finally:
+                shut_down_runner(directory, grace_ms=0)

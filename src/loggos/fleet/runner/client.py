@@ -60,7 +60,8 @@ class RunnerClient:
     async def status(self, after: int = 0, wait_ms: int = 0) -> RunnerStatus:
         """Return all tasks, once the version differs from `after` or `wait_ms` have passed."""
         result = await self._call("status", wait_ms / 1000, after=after, wait_ms=wait_ms)
-        return RunnerStatus(result["version"], result["limits"], tuple(map(status_from_json, result["tasks"])))
+        tasks = tuple(map(status_from_json, result["tasks"]))
+        return RunnerStatus(**known_fields(RunnerStatus, result) | {"tasks": tasks})
 
     async def start(self, launch: Launch) -> None:
         """Start a task, unless the runner already knows its id."""

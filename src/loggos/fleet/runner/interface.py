@@ -74,6 +74,7 @@ class RunnerStatus:
     version: int
     limits: str  # "cgroup v2", "cgroup v1" or "polling"
     tasks: tuple[TaskStatus, ...]
+    is_stopping: bool = False  # it refuses starts, and exits once its tasks have ended (shutdown.py)
 
 
 @dataclass(frozen=True, slots=True)

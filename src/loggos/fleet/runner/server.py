@@ -25,13 +25,15 @@ from loggos.fleet.runner.processes import Process, open_pidfd, read_process
 from loggos.fleet.runner.protocol import MESSAGE_BYTES_MAX, VERSION, Message, encode, socket_address, take_messages
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import KILL_AGAIN_MS
+from loggos.fleet.runner.shutdown import Shutdown
 from loggos.fleet.runner.supervisor import Supervisor
+from loggos.lib.sd_notify import Notifier
 
 CONNECTIONS_MAX: Final = 256  # beyond it, the oldest is closed
 WAIT_MS_MAX: Final = 3_600_000  # of one `status` call
-SHUTDOWN_MS: Final = 30_000  # the longest grace of a task at SIGTERM; below systemd's 90 s
+HURRIED_MS: Final = 30_000  # the longest grace of a task after Ctrl-C or the call `shut_down`
 ABANDONED_MS: Final = 1_000  # the grace of tasks after the owner has ended
-SHIM_EXIT_MS: Final = 3_000  # after the grace, until a shim is killed
+ATTACHED_MS: Final = 5_000  # an agent that has not asked for the status for this long is not waited for
 RECOVERY_MS: Final = 20_000  # for the processes of an earlier runner to die
 UNUSED_MS: Final = 5_000  # without a task or a call, until a runner that was started on demand exits
 OWNER_POLL_MS: Final = 1_000  # where the system has no pidfd
@@ -119,12 +121,16 @@ class Server:
     def __init__(
         self, settings: RunnerSettings, layout: Layout, supervisor: Supervisor, selector: selectors.BaseSelector
     ) -> None:
+        self._settings = settings
         self._layout = layout
         self._supervisor = supervisor
         self._selector = selector
         self._calls: dict[socket.socket, _Call] = {}  # oldest first
         self._waiting: dict[socket.socket, tuple[int, int]] = {}  # the version that each `status` call has, and when it is due
-        self._kill_at_ms = 0  # set during a shutdown
+        self._agent_gone_ms = 0
+        self._notifier = Notifier(os.environ)
+        self._ping_at_ms = 0
+        self._shutdown = Shutdown(supervisor, self._notifier)
         self._signals = kernel.signal_pipe(signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
         self._listener = _listen(layout)
         selector.register(self._signals, selectors.EVENT_READ, self._on_signals)
@@ -135,8 +141,9 @@ class Server:
             self._watch_owner(settings.owner_pid)
 
     def run(self) -> None:
-        """Serve until a shutdown has ended all tasks. Connections stay open, so their callers see the process exit."""
-        while not (self._kill_at_ms and self._supervisor.is_idle):
+        """Serve until a shutdown is complete. Connections stay open, so their callers see the process exit."""
+        self._notifier.send("READY=1")
+        while not (self._supervisor.is_stopping and self._advance_shutdown()):
             is_unused = self._exits_when_unused and self._supervisor.is_idle and not self._calls
             events = self._selector.select(UNUSED_MS / 1000 if is_unused else self._timeout_s())
             if is_unused and not events:
@@ -146,21 +153,27 @@ class Server:
             if self._supervisor.is_clearing:
                 self._supervisor.collect()
             if (owner := self._polled_owner) and getattr(read_process(owner.pid), "started", None) != owner.started:
-                self._shut_down(ABANDONED_MS)
-            if 0 < self._kill_at_ms <= now_ms():
-                self._supervisor.kill_shims()
-                self._kill_at_ms = now_ms() + SHIM_EXIT_MS
+                self._shutdown.hurry(ABANDONED_MS)
             for connection, (version, due_ms) in list(self._waiting.items()):
                 if version != self._supervisor.version or due_ms <= now_ms():
+                    self._agent_gone_ms = now_ms() + ATTACHED_MS
                     self._answer(self._calls[connection], {"result": asdict(self._supervisor.status())})
+            if (interval_s := self._notifier.watchdog_interval_s) and self._ping_at_ms <= now_ms():
+                self._ping_at_ms = now_ms() + int(interval_s * 1000)
+                self._notifier.send("WATCHDOG=1")
         for connection in self._calls:
             connection.detach()
 
+    def _advance_shutdown(self) -> bool:
+        is_agent_current = bool(self._waiting)  # a call that had an older version has been answered
+        has_agent = is_agent_current or now_ms() < self._agent_gone_ms
+        return self._shutdown.advance(has_agent, is_agent_done=is_agent_current and self._supervisor.is_empty)
+
     def _timeout_s(self) -> float | None:
         delays_ms = [due_ms - now_ms() for _, due_ms in self._waiting.values()]
-        if self._kill_at_ms:
-            delays_ms.append(self._kill_at_ms - now_ms())
-        if self._supervisor.is_clearing:
+        if self._notifier.watchdog_interval_s:
+            delays_ms.append(self._ping_at_ms - now_ms())
+        if self._supervisor.is_clearing or self._supervisor.is_stopping:
             delays_ms.append(KILL_AGAIN_MS)
         if self._polled_owner:
             delays_ms.append(OWNER_POLL_MS)
@@ -170,29 +183,26 @@ class Server:
         try:
             pidfd = open_pidfd(pid)
         except ProcessLookupError:
-            self._shut_down(ABANDONED_MS)
+            self._shutdown.hurry(ABANDONED_MS)
             return
         if pidfd is not None:
             self._selector.register(pidfd, selectors.EVENT_READ, partial(self._on_owner_exit, pidfd))
         elif owner := read_process(pid):
             self._polled_owner = owner
         else:
-            self._shut_down(ABANDONED_MS)
+            self._shutdown.hurry(ABANDONED_MS)
 
     def _on_owner_exit(self, pidfd: int) -> None:
         self._selector.unregister(pidfd)
-        self._shut_down(ABANDONED_MS)
+        self._shutdown.hurry(ABANDONED_MS)
 
     def _on_signals(self) -> None:
-        if set(os.read(self._signals, 4096)) - {signal.SIGCHLD}:
-            self._shut_down(SHUTDOWN_MS)
+        numbers = set(os.read(self._signals, 4096))
+        if signal.SIGTERM in numbers:
+            self._shutdown.hand_over(self._settings.handover_ms)
+        if numbers & {signal.SIGINT, signal.SIGHUP}:
+            self._shutdown.hurry(HURRIED_MS)
         self._supervisor.collect()
-
-    def _shut_down(self, grace_ms: int) -> None:
-        kill_at_ms = now_ms() + grace_ms + SHIM_EXIT_MS
-        if not self._kill_at_ms or kill_at_ms < self._kill_at_ms:
-            self._kill_at_ms = kill_at_ms
-            self._supervisor.stop_all(grace_ms)
 
     def _accept(self) -> None:
         try:
@@ -239,9 +249,9 @@ class Server:
                 self._waiting[call.connection] = (int(request["after"]), now_ms() + min(int(request["wait_ms"]), WAIT_MS_MAX))
                 return None
             case "shut_down":
-                self._shut_down(min(int(request["grace_ms"]), SHUTDOWN_MS))
+                self._shutdown.hurry(min(int(request["grace_ms"]), HURRIED_MS))
                 return None
-            case "start" if self._kill_at_ms:
+            case "start" if self._supervisor.is_stopping:
                 return {"error": "it is shutting down"}
             case "start":
                 self._supervisor.start(request["launch"])

@@ -8,6 +8,16 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 PORTS: Final = (12_000, 19_999)  # test clusters start at 20,000, and Linux's ephemeral range at 32,768
+HANDOVER_MS: Final = 30_000  # from SIGTERM until the runner stops the tasks that its agent has not
+
+BLOCK_IDS: Final = 1 << 16  # the user and group ids of one account; images use ids up to 65,534
+# 1,024 blocks, within the range for containers in systemd's UIDS-GIDS.md, and above what useradd puts into /etc/subuid.
+IDS: Final = (0x4C47_0000, 0x5046_FFFF)
+PROXY_ACCOUNT: Final = "proxy"
+TASKS_ACCOUNT: Final = "tasks"
+FIRST_ACCOUNTS: Final = (PROXY_ACCOUNT, TASKS_ACCOUNT)  # get the first blocks, in this order
+USER_PREFIX: Final = "loggos-"  # before an account's name, in the name of its user and group
+INSTALLED_USERS: Final = {USER_PREFIX + name: IDS[0] + index * BLOCK_IDS for index, name in enumerate(FIRST_ACCOUNTS)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +30,7 @@ class RunnerSettings:
     owner_pid: int = 0  # the runner shuts down when this process ends
     may_use_cgroups: bool = True
     is_detached: bool = False  # started on demand: it forks first, and without an owner it exits when nothing uses it
+    handover_ms: int = HANDOVER_MS
 
     def command(self) -> list[str]:
         """Return the command line of the runner."""

@@ -44,6 +44,7 @@ class _Task:
     received: bytearray = field(default_factory=bytearray)
     cgroup: Cgroup | None = None
     deadline_ms: int = 0
+    stop_ms: int = 0
     cpu_ms: int = 0
     is_stopped: bool = False
     final: TaskStatus | None = None  # the shim's last report, which is published once the shim has exited
@@ -65,6 +66,7 @@ class Supervisor:
         self._tasks: dict[int, _Task] = {}
         self._live: dict[int, _Task] = {}  # those that have not ended
         self.version = time.time_ns() // 1000
+        self.is_stopping = False
         for name in os.listdir(layout.tasks):
             if name.isdecimal():
                 self._recover(int(name))
@@ -75,6 +77,16 @@ class Supervisor:
         return not self._live
 
     @property
+    def is_empty(self) -> bool:
+        """Whether all tasks have been forgotten."""
+        return not self._tasks
+
+    @property
+    def longest_stop_ms(self) -> int:
+        """The longest grace of any task that has not ended."""
+        return max((task.stop_ms for task in self._live.values()), default=0)
+
+    @property
     def is_clearing(self) -> bool:
         """Whether a task has outlived its shim, so that `collect` must be called again soon."""
         return any(not task.shim for task in self._live.values())
@@ -82,7 +94,7 @@ class Supervisor:
     def status(self) -> RunnerStatus:
         """Return all tasks that have not been forgotten."""
         mode = "polling" if self._cgroup is None else self._cgroup.mode
-        return RunnerStatus(self.version, mode, tuple(task.status for task in self._tasks.values()))
+        return RunnerStatus(self.version, mode, tuple(task.status for task in self._tasks.values()), self.is_stopping)
 
     def usage(self) -> list[Usage]:
         """Return what each task uses. CPU time never decreases, although polling can miss a process that is just exiting."""
@@ -128,6 +140,11 @@ class Supervisor:
         elif (task := self._live.get(number)) and not task.is_stopped:
             task.is_stopped = True
             self._send(task, {"stop": "stopped", "detail": "", "grace_ms": sys.maxsize})
+
+    def announce_stop(self) -> None:
+        """Report in the status that the runner is stopping."""
+        self.is_stopping = True
+        self.version += 1
 
     def stop_all(self, grace_ms: int) -> None:
         """Stop all tasks within `grace_ms`. They count as lost, since the cluster did not ask for it."""
@@ -186,7 +203,8 @@ class Supervisor:
 
     def _fork_shim(self, task: _Task, launch: Launch) -> None:
         task.cgroup = self._cgroup and self._cgroup.child(f"task-{launch.task}")
-        task.deadline_ms = launch.deadline_ms
+        task.deadline_ms = int(launch.deadline_ms)
+        task.stop_ms = int(launch.stop_ms)
         task.control, theirs = socket.socketpair()
         with theirs:
             task.control.setblocking(False)
