@@ -30,7 +30,7 @@ class LaunchError(LoggosError):
 def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: Mapping[str, str], proxy_port: int) -> Launch:
     """Return the launch of one of `count` tasks, without a lease. `node_environment` is common to all tasks of the node."""
     is_service = spec.kind is Kind.SERVICE
-    port = proxy_port if spec.name == PROXY else spec.port
+    port = spec.port or (proxy_port if spec.name == PROXY else 0)
     own = {
         "LOGGOS_TASK": str(task.id),
         "LOGGOS_TASK_NUMBER": str(task.number),
