@@ -228,7 +228,10 @@ def shared_sections(node: Node) -> dict[str, dict[str, Any]]:
     shared = {"coordination": changed} if changed else {}
     for name, section in node.config.services.items():
         table = with_current_keys(section, sections()[name], name)
-        own = table.keys() if name == "fleet" else [key for key in table if key == "advertised" or key.split("_")[-1] == "port"]
+        if name == "fleet":
+            own = table.keys() - {"sample_s"}  # The nodes' samples are added up, so they need one interval.
+        else:
+            own = {key for key in table if key == "advertised" or key.split("_")[-1] == "port"}
         shared[name] = {key: value for key, value in table.items() if key not in own}
     return shared
 
