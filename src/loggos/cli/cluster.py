@@ -113,6 +113,7 @@ def node(
     from loggos.app.services.registry import sections
     from loggos.cli.node_flags import config_overrides
     from loggos.cli.node_process import run_node
+    from loggos.cli.ports import picked_ports
     from loggos.node.config import load
 
     changes = config_overrides(
@@ -131,7 +132,8 @@ def node(
     )
     if config is None and (missing := [f"--{key.rstrip('s')}" for key in ("id", "data", "voters") if key not in changes]):
         raise ConfigError(f"a node needs --config, or --id, --data and every --voter: {missing[0]} is missing")
-    raise typer.Exit(run_node(load(config, changes, insecure=insecure, sections=sections())))
+    with picked_ports(load(config, changes, insecure=insecure, sections=sections())) as settings:
+        raise typer.Exit(run_node(settings))
 
 
 def status(

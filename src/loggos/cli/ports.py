@@ -14,8 +14,10 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import sys
 import time
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 
 from msgspec.structs import astuple, replace
 
@@ -37,6 +39,36 @@ def ports_of(base: int, number: int) -> Ports:
     """Return the ports of node `number` (from 1) of a cluster with this base port."""
     start = base + PORTS_PER_NODE * (number - 1)
     return Ports(zookeeper=start + ZOOKEEPER, console=start + CONSOLE, peer=start + PEER)
+
+
+@contextmanager
+def picked_ports(config: NodeConfig) -> Iterator[NodeConfig]:
+    """Yield the configuration with a free port for each client port that is 0. Raises ConfigError if there is none.
+
+    A node tells clients, tasks and other nodes the ports in its configuration, so they must be known before it starts. A socket
+    that is bound but does not listen keeps the system from giving such a port away, also while a child process restarts.
+    """
+
+    def pick(name: str) -> int:
+        try:
+            family, _, _, _, address = socket.getaddrinfo(config.host, 0, type=socket.SOCK_STREAM)[0]
+            guard = guards.enter_context(socket.socket(family))
+            guard.bind(address)
+        except OSError as error:
+            raise ConfigError(describe_listen_error(name, config.host, 0, error)) from None
+        guard.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return int(guard.getsockname()[1])
+
+    with ExitStack() as guards:
+        ports = config.ports
+        ports = replace(ports, zookeeper=ports.zookeeper or pick("zookeeper"), console=ports.console or pick("console"))
+        services = dict(config.services)
+        for (section, key), name in SERVICE_PORT_NAMES.items():
+            if services.get(section, {}).get(key) == 0:
+                services[section] = {**services[section], key: pick(name)}
+        if sys.platform != "linux":
+            guards.close()  # Other systems let no server share a port with its guard.
+        yield replace(config, ports=ports, services=services)
 
 
 def check_ports_free(config: NodeConfig, *, needs_web_console: bool = True) -> None:
