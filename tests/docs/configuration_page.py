@@ -19,7 +19,7 @@ from loggos.streams.topics.settings import TOPIC_SETTINGS, SettingDefinition, al
 from tests.docs.markdown import code, escaped, link, page, table
 from tests.release.public_api import SourceTree, working_tree
 
-HIDDEN_KEYS = ("services",)  # in the file, each service has a section of its own instead
+HIDDEN_KEYS = ("services", "inner_host")  # each service has a section of its own instead, and the node finds its inner host
 COMPUTED_DEFAULTS = {"host": "the host of this node's peer address", "peer": "the port of this node's peer address"}
 INTRODUCTION = """\
 A node reads one TOML file, and the options of [`loggos node`](commands.md#loggos-node) override its keys. An unknown key is an

@@ -26,6 +26,12 @@ def task_cluster() -> str:
     return os.environ.get("LOGGOS_CLUSTER", "") if os.environ.get("LOGGOS_TASK") else ""
 
 
+def task_hosts() -> tuple[str, str]:
+    """Return the hosts at which other machines reach this task's node, and at which the task does. They differ behind NAT."""
+    inner = task_cluster().partition(",")[0].rpartition(":")[0].strip("[]")
+    return os.environ.get("LOGGOS_ADVERTISED_HOST", inner), inner
+
+
 def own_task(hosts: str) -> int:
     """Return the id of the task that this process belongs to, if `hosts` are addresses of the task's own cluster, or else 0."""
     own, given = (set(each.partition("/")[0].split(",")) - {""} for each in (task_cluster(), hosts))

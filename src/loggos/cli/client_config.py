@@ -283,13 +283,16 @@ def client_config(
 
     Example: loggos client-config kafka-java --profile alice.profile
     """
-    from loggos.security.profile import load_profile
+    from loggos.security.profile import load_profile, location_beside
 
     if client.lower() not in CLIENTS:
         raise ConfigError(f"there are no settings for {client!r}: choose from {', '.join(CLIENTS)}")
     if profile is None:
         raise ConfigError("the settings are made from a profile: name one with --profile or LOGGOS_PROFILE")
-    print(CLIENTS[client.lower()](Target(load_profile(profile), directory or Path(f"{profile}.d"))))
+    settings = CLIENTS[client.lower()](Target(load_profile(profile), directory or Path(f"{profile}.d")))
+    if host := location_beside(profile).inner_host:
+        warn(f"this node is behind NAT, so the settings name it as {host}: for a client elsewhere, run the command there")
+    print(settings)
     with suppress(OSError):
         mode = os.fstat(sys.stdout.fileno()).st_mode
         if stat.S_ISREG(mode) and mode & stat.S_IROTH and client.lower() != "hadoop":

@@ -18,19 +18,35 @@ _ANY: Final = "00000000"
 
 def detect_host() -> str:
     """Return this machine's IP address on the network. Raises ConfigError if several are equally likely."""
-    import psutil
-
-    is_up = {name for name, status in psutil.net_if_stats().items() if status.isup}
-    interfaces = {
-        name: [address.address for address in addresses if address.family in (socket.AF_INET, socket.AF_INET6)]
-        for name, addresses in psutil.net_if_addrs().items()
-        if name in is_up
-    }
     try:
         routes = _ROUTES.read_text()
     except OSError:
         routes = ""
-    return choose_host(interfaces, default_interface(routes))
+    return choose_host(read_interfaces(), default_interface(routes))
+
+
+def read_interfaces() -> dict[str, list[str]]:
+    """Return the IP addresses of each network interface that is up."""
+    import psutil
+
+    is_up = {name for name, status in psutil.net_if_stats().items() if status.isup}
+    return {
+        name: [address.address for address in addresses if address.family in (socket.AF_INET, socket.AF_INET6)]
+        for name, addresses in psutil.net_if_addrs().items()
+        if name in is_up
+    }
+
+
+def successor_of(lost: str, present: Sequence[str], neighbours: Sequence[str]) -> str:
+    """Return the address that has replaced `lost` on its interface, or "" if that is not certain or would expose the node.
+
+    The interface has the addresses `present`, and had `neighbours` beside the lost one.
+    """
+    former = ipaddress.ip_address(lost)
+    added = [each for each in present if _is_routable(each, former.version) and each not in neighbours]
+    if len(added) != 1 or (ipaddress.ip_address(added[0]).is_global and not former.is_global):
+        return ""
+    return added[0]
 
 
 def default_interface(routes: str) -> str:

@@ -5,12 +5,16 @@
 3. If that connection arrived, use the token up. The cluster adds a member, and returns the CAs' keys and its settings.
 
 Until the third step nothing has changed in the cluster, so a mistyped address leaves the token valid.
+
+A machine that is already a member needs no token. The address is its *seed*: its node looks for the other members there while it
+cannot reach a majority. So the node at that address need not run yet.
 """
 
 from __future__ import annotations
 
 import hashlib
 import http.client
+import json
 import secrets
 import socket
 import ssl
@@ -21,19 +25,22 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.app.ports import CONSOLE, PEER
 from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError
-from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.init_cluster import FOUNDER, StartOptions, check_no_data, start_member, update_config
 from loggos.cli.members_client import call_repeatable
 from loggos.cli.node_files import INIT_PENDING, JOIN_CLAIM, JOIN_DONE, NodeFiles
 from loggos.cli.node_process import make_data_directory
-from loggos.cli.node_settings import MachineOptions, first_settings, validated, with_cluster_settings
+from loggos.cli.node_settings import STANDARD_PEER_PORT, MachineOptions, first_settings, validated, with_cluster_settings
 from loggos.cli.ports import check_ports_free
+from loggos.cli.relocation import SEED_FILE
 from loggos.client.admin_api import CALL_TIMEOUT_S, CONNECT_TIMEOUT_S, AdminClient, describe_connect_error
 from loggos.client.errors import ConnectError
 from loggos.console.api.joining import Admission
+from loggos.host.child import lock_holders
 from loggos.migration.import_record import check_no_unused_import
 from loggos.node.config import NodeConfig, Ports, is_host, parse_address, read
 from loggos.security.join_tokens import ANOTHER_TOKEN, TOKEN_PREFIX, JoinToken, parse_token
@@ -89,17 +96,49 @@ def join(
 ) -> int:
     """Add this machine to the cluster at `address` unless it has joined already, and start its node. Return the exit code."""
     console = parse_console(address)
+    is_only_a_seed = token is None and machine == MachineOptions() and not start.has_unit
+    if is_only_a_seed and files.is_configured and lock_holders(str(files.data)):
+        _save_seed(validated(read(files.config), files), console)
+        done = f"This machine's node is running. It looks for its cluster at {console[0]}: see `loggos members ls`."
+        print(json.dumps({"seed": join_address(*console)}) if start.as_json else done)
+        return ExitCode.OK
     start.check(files)
     check_no_unfinished_restore([path.name for path in files.data.glob("*")])  # before the token is spent
     if files.is_configured and (token is None or files.read(JOIN_DONE) == _digest(token)):
-        return start_member(files, update_config(files, machine), start)
+        return start_member(files, _rejoin(files, machine, console), start)
     if token is None:
         raise ConfigError("the join token is missing: give it after the address, with --token-file, or in LOGGOS_JOIN_TOKEN")
     if files.is_configured and files.has_data:
         _check_same_cluster(files, token)
         warn(f"the token is not used, because {files.data} holds the data of a node: to join again, empty it")
-        return start_member(files, update_config(files, machine), start)
+        return start_member(files, _rejoin(files, machine, console), start)
     return start_member(files, enrol(files, console, token, machine, wants_vote=wants_vote), start)
+
+
+def _rejoin(files: NodeFiles, machine: MachineOptions, console: tuple[str, int]) -> NodeConfig:
+    """Update the configuration and the seed of a machine that is already a member, and return the former."""
+    config = update_config(files, machine)
+    _save_seed(config, console)
+    return config
+
+
+def _save_seed(config: NodeConfig, console: tuple[str, int]) -> None:
+    """Save where the node looks for its cluster, and warn if that is neither a known member nor responds like one."""
+    if not (config.address and config.security.secrets):
+        raise ConfigError("this node was not set up by `init` or `join`: correct the addresses in its configuration instead")
+    host, port = console
+    directory = SecretsDirectory(config.security.secrets)
+    peer_port = STANDARD_PEER_PORT if port == Ports().console else port - CONSOLE + PEER
+    directory.write(SEED_FILE, join_address(host, peer_port).encode())
+    record = SecretsRecordStore(directory.path, config.id).read()
+    if host in (config.own_address[0], *(parse_address(each.address)[0] for each in (record.members if record else ()))):
+        return
+    try:
+        fetch_authority(console, directory.authorities()[0].fingerprint)
+    except ConnectError as error:
+        warn(f"the node will keep trying, but at present: {error}")
+    except CommandError:
+        warn(f"the node at {join_address(*console)} belongs to another cluster, and will reject this one: check the address")
 
 
 def enrol(
@@ -125,7 +164,7 @@ def enrol(
     request = {"secret": token.secret, "claim": claim, "address": draft.address}
     if _probe(api, draft, {**request, "former": _former_membership(files)})["is_member"]:
         warn("the token is not used, because this machine is still a member: its node copies its data from the others")
-        return update_config(files, machine)
+        return _rejoin(files, machine, console)
     admission = msgspec.convert(call_repeatable(api, "members/join", **request, wants_vote=wants_vote), Admission)
 
     table |= {"cluster": admission.cluster, "id": admission.record.node, "consensus": admission.consensus}

@@ -18,7 +18,7 @@ from loggos.client.membership import (
     member_id,
     with_addresses,
 )
-from loggos.security.profile import load_profile
+from loggos.security.profile import load_advertised_profile, read_profile
 
 RETRY_FOR_S: Final = 60.0  # long enough for an election, and for another change of members
 STALLED_AFTER_S: Final = 300.0  # a drain that is blocked and unchanged for this long needs the operator
@@ -90,9 +90,9 @@ def refresh_profile(api: AdminClient, path: Path, *, is_forced: bool = False) ->
     A change, or a failure to write, is reported on standard error. A profile that names none of the nodes, for example only a
     load balancer, is changed only if `is_forced`.
     """
-    profile = load_profile(path)
+    profile = load_advertised_profile(path)
     current = with_addresses(profile, call_repeatable(api, "security/client-settings")["nodes"], is_forced=is_forced)
-    if current != profile:
+    if current != read_profile(path):
         try:
             current.save(path.resolve())
             warn(f"updated the nodes' addresses in {path}")

@@ -25,6 +25,7 @@ from loggos.base.errors import ConfigError, DamageError, LoggosError
 from loggos.base.limits import CONNECTIONS_MAX, DISK_SPACE_CHECK_MS, UP_STOP_TIMEOUT_MS, VOTERS_MAX
 from loggos.cli.exit_codes import ExitCode
 from loggos.cli.ports import check_ports_free, listen_for_console
+from loggos.cli.relocation import EXIT_MOVED, AddressWatch, locate, start_again
 from loggos.console.authorization import Gateway
 from loggos.console.routes import console_pages
 from loggos.host.descriptors import raise_descriptor_limit
@@ -95,6 +96,8 @@ class NodeProcess:
         preforked: Sequence[PreforkedProcess] = (),
     ) -> None:
         self.config = config
+        self.configured_address = config.address
+        self.has_moved = False
         self.reporter = reporter
         self._components = components
         self._lifeline = lifeline
@@ -124,6 +127,8 @@ class NodeProcess:
         node.member.may_start_empty = not await has_retired_log(self._env.disk)
         refused = lambda: node.member.metrics.count("console_connections_refused")
         console = HttpServer(console_pages(node), limits.console, refused, OriginCheck(self.config), Gateway(node))
+        if self.config.address and self.config.security.secrets:
+            self._env.spawner.spawn(AddressWatch(node.member, self.configured_address, self._on_moved).run(), "addresses")
         starting = self._env.spawner.spawn(self._start(node, console), "start")
         if self.reporter.systemd.is_enabled:
             self._env.spawner.spawn(report_readiness(node, self.reporter.systemd), "readiness")
@@ -224,6 +229,12 @@ class NodeProcess:
         self.exit_code = exit_code
         self._stop.set()
 
+    def _on_moved(self) -> None:
+        if not self._stop.is_set():
+            self.log("restarting", why="the machine has another address")
+            self.has_moved = True
+            self._stop.set()
+
     def _on_parent_exit(self, loop: asyncio.AbstractEventLoop, lifeline: int) -> None:
         loop.remove_reader(lifeline)
         self.log("stopping", why="the parent process has exited")
@@ -275,20 +286,26 @@ def run_node(
     """Run one node until it stops, and return its exit code.
 
     `report_to` is a pipe that receives a JSON line when the node serves or fails to start. `lifeline` is a pipe whose end of file
-    stops the node.
+    stops the node. A node whose address changes starts again, or returns EXIT_MOVED if a parent or systemd is to do that.
     """
     reporter = StartupReporter(report_to)
 
     async def main() -> int:
-        process = NodeProcess(config, reporter, quiet, components, lifeline, make_env, preforked)
+        process = NodeProcess(located, reporter, quiet, components, lifeline, make_env, preforked)
+        process.configured_address = config.address
         with capture_logging(process.log, asyncio.get_running_loop().time):
-            return await process.main()
+            code = await process.main()
+        return EXIT_MOVED if process.has_moved else code
 
     try:
         check_no_unused_import(Path(config.data) / FIRST_LOCAL_NODE)
-        check_ports_free(config, needs_web_console=False)  # before the node creates a file or joins its cluster
+        located = locate(config)
+        check_ports_free(located, needs_web_console=False)  # before the node creates a file or joins its cluster
         preforked = prefork_children(config) if make_env is HostEnvironment else []
-        return run(main)
+        code = run(main)
+        if code == EXIT_MOVED and lifeline is None and not reporter.systemd.is_enabled:
+            start_again()
+        return code
     except LoggosError as error:
         reporter.report_failure(str(error), exit_code_of(error))
         return exit_code_of(error)

@@ -15,6 +15,7 @@ from loggos.base.errors import ConfigError
 from loggos.cli.host_address import detect_host, is_own_host
 from loggos.cli.node_files import NodeFiles
 from loggos.node.config import NodeConfig, from_dict, is_host, parse_address, parse_ip
+from loggos.security.node_location import read_location
 
 STANDARD_PEER_PORT: Final = 2185
 # The standard number of each port, and its offset from --base-port. No port is left to chance, so that a firewall can list them.
@@ -121,4 +122,7 @@ def validated(table: Mapping[str, Any], files: NodeFiles) -> NodeConfig:
 
 def as_seen_locally(config: NodeConfig) -> NodeConfig:
     """Return the configuration with the address that the node binds to, which this machine can reach even behind NAT."""
+    location = read_location(config.security.secrets) if config.address and config.security.secrets else None
+    if location is not None and location.configured == config.address != location.address:
+        return replace(config, address=location.address, host=parse_address(location.address)[0])
     return replace(config, address=join_address(_LOOPBACK_OF.get(config.host, config.host), config.own_address[1]))

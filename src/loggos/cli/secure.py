@@ -109,13 +109,15 @@ def rotate_ca(
 
     Example: loggos secure rotate-ca --profile admin.profile
     """
+    from loggos.security.profile import load_advertised_profile
+
     api = secured_admin_client(profile, console, secrets)
     if finish and not yes:
         api.call("security/finish-rotation", timeout_s=ROTATION_TIMEOUT_S, dry_run=True)
         _confirm("Clients that do not trust the next CA will be unable to connect." + _OLD_TASKS.format("the first step"))
     settings = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
     if profile is not None and secrets is None and api.profile is not None:
-        _save(api.profile, settings["ca"], profile)
+        _save(load_advertised_profile(profile), settings["ca"], profile)
     if finish:
         print("The cluster trusts only the next CA. Remove the old one from each client with `loggos secure update-profile`.")
     else:
@@ -141,6 +143,7 @@ def update_profile(
 
     from loggos.client.admin_api import AdminClient
     from loggos.client.membership import with_addresses
+    from loggos.security.profile import load_advertised_profile
 
     if profile is None:
         raise ConfigError("there is no profile to update: name one with --profile or LOGGOS_PROFILE")
@@ -149,8 +152,7 @@ def update_profile(
     if ca is not None:
         api = AdminClient(api.consoles, replace(api.profile, ca=_read_ca(ca)))
     settings = api.call("security/client-settings")
-    assert api.profile is not None
-    _save(with_addresses(api.profile, settings["nodes"], is_forced=bool(console)), settings["ca"], profile)
+    _save(with_addresses(load_advertised_profile(profile), settings["nodes"], is_forced=bool(console)), settings["ca"], profile)
     print(f"Updated {profile}.")
 
 

@@ -94,7 +94,8 @@ def join(
 ) -> None:
     """Add this machine to a cluster, and start its node.
 
-    `loggos init` and `loggos members token` print this command. On a machine that has already joined, it only starts the node.
+    `loggos init` and `loggos members token` print this command. A machine that is already a member needs no token: its node
+    starts, and looks for the others at ADDRESS if their addresses have changed.
 
     Example: loggos join 10.0.0.1:8080 --token-file token.txt --install
     """

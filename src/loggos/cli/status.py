@@ -117,7 +117,11 @@ def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[st
     for name, protocol in _CLIENT_PROTOCOLS.items():
         if name in addresses:
             is_bound = not addresses[name].endswith(":0")  # only the registration knows a port that the system chose
-            responds = process_health == OK and is_bound and probe(addresses[name], protocol, timeout_s) is None
+            responds = (
+                process_health == OK
+                and is_bound
+                and probe(_probed(addresses[name], settings.get(name, "")), protocol, timeout_s) is None
+            )
             found[name] = addresses[name], UNREACHABLE if process_health == OK and not responds else process_health
     if "consolePort" in settings:
         console = f"{entry['address'].rpartition(':')[0]}:{settings['consolePort']}"
@@ -128,6 +132,11 @@ def _services(entry: dict[str, Any], settings: dict[str, str], document: dict[st
     found |= {name: (addresses[name], process_health) for name in _INTERNAL_SERVICES if name in addresses}
     services = {name: {"address": address, "health": health} for name, (address, health) in found.items()}
     return services | ({"fleet": _fleet_service(settings["fleet"], document, timeout_s)} if "fleet" in settings else {})
+
+
+def _probed(registered: str, given: str) -> str:
+    """Return where to check a listener. Behind NAT, a node gives its own machine another address than it has registered."""
+    return given if given.rpartition(":")[2] == registered.rpartition(":")[2] else registered
 
 
 def _own_registration(document: dict[str, Any], kind: str) -> dict[str, Any]:
@@ -145,7 +154,12 @@ def _fleet_service(configured: str, document: dict[str, Any], timeout_s: float) 
     elif fleet.get("waits_for"):
         health = f"waits for {fleet['waits_for']}"
     else:
-        health = OK if not address.endswith(":0") and probe(address, HTTP, timeout_s) is None else UNREACHABLE
+        health = (
+            OK
+            if not address.endswith(":0")
+            and probe(_probed(address, configured) if current_profile() else address, HTTP, timeout_s) is None
+            else UNREACHABLE
+        )
     return {"address": address, "health": health, **({"limits": fleet["limits"]} if fleet.get("limits") else {})}
 
 

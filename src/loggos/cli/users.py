@@ -152,14 +152,14 @@ def _blank_profile(api: AdminClient, name: str, path: Path) -> Profile:
     from msgspec.structs import replace
 
     from loggos.client.membership import blank_profile, with_addresses
-    from loggos.security.profile import load_profile
+    from loggos.security.profile import load_advertised_profile
 
     assert api.profile is not None
     settings = api.call("security/client-settings")
     blank = blank_profile(api.profile, name, settings)
     if not os.path.lexists(path):
         return blank
-    former = load_profile(path)
+    former = load_advertised_profile(path)
     if former.user != name:
         raise ConfigError(f"{path} is the profile of another user: name another file with --output")
     if not former.shares_authority(blank):

@@ -89,6 +89,7 @@ class ServiceOptions:
     - `refuses_writes`: returns why writes that need space are being rejected, or "" if they are accepted.
     - `crash_loop`: returns why the node's data process (Kafka broker and block store) keeps exiting, or "" if it does not.
     - `listeners`: the content of /zookeeper/config/listeners, or None to omit it. `is_enforced`: whether clients must sign in.
+    - `for_client`: adapts that content, or the response to conf, to the client at an IP address.
     """
 
     super_digest: bytes | None = None
@@ -113,6 +114,7 @@ class ServiceOptions:
     refuses_writes: Callable[[], str] = str
     crash_loop: Callable[[], str] = str
     listeners: bytes | None = None
+    for_client: Callable[[bytes, str], bytes] = lambda settings, client: settings
     is_enforced: Callable[[], bool] = bool
 
     @property

@@ -160,6 +160,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     consensus: str = PAXOS
     """The consensus engine: "paxos" or "raft". Give all nodes the same one. It is fixed when the cluster is created, and changes
     only by a backup and a restore."""
+    inner_host: str = ""  # found at the start: where this machine reaches the node, if the advertised host is not on it (NAT)
 
     @property
     def node(self) -> NodeId:
@@ -209,6 +210,10 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Return the "host:port" at which others reach a port of this node, whatever address it binds to."""
         host = self.own_address[0]
         return join_address(host, port)
+
+    def seen_locally(self, address: str) -> str:
+        """Return where this machine reaches one of this node's advertised addresses. Behind NAT, that is another host."""
+        return join_address(self.inner_host, int(address.rpartition(":")[2])) if self.inner_host and address else address
 
 
 def parse_address(text: str) -> tuple[str, int]:
@@ -284,7 +289,9 @@ def read(path: str | Path) -> dict[str, Any]:
 
 def from_dict(data: dict[str, Any], where: str = "configuration", sections: Sections = NO_SECTIONS) -> NodeConfig:
     """Build and validate a configuration from parsed TOML. Raises ConfigError, whose message names `where` as the source."""
-    known = [name for name in NodeConfig.__struct_fields__ if name != "services" and (sections or name != "place")]
+    known = [
+        name for name in NodeConfig.__struct_fields__ if name not in ("services", "inner_host") and (sections or name != "place")
+    ]
     data = with_current_keys(data, NodeConfig, where)
     check_known_keys(data, [*known, *sections], where)
     if "address" in data:

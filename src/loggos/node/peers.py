@@ -85,6 +85,9 @@ class PeerGate(Protocol):
     def admit(self, hello: Hello) -> None:
         """Make sure that there is a link to the sender of a handshake message, or raise PeerError to reject it."""
 
+    def connected_voters(self, but: NodeId) -> tuple[tuple[int, int, str], ...]:
+        """Return the value of `Hello.connected` for the peer `but`."""
+
     def on_removed(self, cluster_id: int) -> None:
         """Called when a node of the cluster with this id reports that this node is not a member any more."""
 
@@ -194,6 +197,8 @@ class PeerLink:
             hello = self._mesh.hello if self.knows_peer else msgspec.structs.replace(self._mesh.hello, requests_hello=True)
             if hello.address:
                 hello = msgspec.structs.replace(hello, to=int(self.node))
+                if self._mesh.gate is not None and (connected := self._mesh.gate.connected_voters(self.node)):
+                    hello = msgspec.structs.replace(hello, connected=connected)
             self.post(frame(FrameType.HELLO, encode_hello(hello)))
             self.flush()
 

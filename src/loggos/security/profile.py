@@ -18,6 +18,7 @@ import re
 import ssl
 import stat
 import tomllib
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -27,6 +28,7 @@ import msgspec
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.lib.tabular.text import decode_text
+from loggos.security.node_location import NodeLocation, read_location
 from loggos.security.private_files import write_private
 from loggos.security.tls_contexts import PEM_CERTIFICATE, client_context
 
@@ -57,6 +59,12 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         own, others = (set(each.ssl_context().get_ca_certs(binary_form=True)) for each in (self, other))
         return not own.isdisjoint(others)
 
+    def with_moved(self, moves: Mapping[str, str]) -> Profile:
+        """Return a copy in which each address that is a key of `moves` is replaced by its value."""
+        cluster = tuple(dict.fromkeys(moves.get(address, address) for address in self.cluster))
+        consoles = tuple(dict.fromkeys(moves.get(address, address) for address in self.consoles))
+        return msgspec.structs.replace(self, cluster=cluster, consoles=consoles)
+
     def to_toml(self) -> str:
         """Return the text of the profile's file, which includes the secret."""
         lines = [f"{key} = {json.dumps(value)}\n" for key, value in msgspec.structs.asdict(self).items() if key != "ca"]
@@ -75,7 +83,25 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load_profile(path: Path | str) -> Profile:
-    """Read a profile file. Raises ConfigError with the cause, which never quotes the file's contents."""
+    """Read a profile file in order to connect. Raises ConfigError with the cause, which never quotes the file's contents.
+
+    A profile in a node's configuration directory gets the addresses at which this machine reaches the nodes at present.
+    """
+    return load_advertised_profile(path).with_moved(location_beside(path).inner_addresses())
+
+
+def load_advertised_profile(path: Path | str) -> Profile:
+    """Like `load_profile`, but with addresses that also hold on other machines, so that the result can be saved or passed on."""
+    return read_profile(path).with_moved(location_beside(path).moves)
+
+
+def location_beside(path: Path | str) -> NodeLocation:
+    """Return the addresses that the node has recorded whose configuration directory holds this profile, if there is one."""
+    return read_location(Path(os.path.expanduser(path)).parent / "secrets")
+
+
+def read_profile(path: Path | str) -> Profile:
+    """Return a profile exactly as its file has it. Raises ConfigError like `load_profile`."""
     if _CONTENTS.search(str(path)):
         raise ConfigError(f"{PROFILE_VARIABLE}, --profile and profile= take a path: save the profile's contents in a file")
     location = Path(os.path.expanduser(path))

@@ -3,6 +3,8 @@
     authorities.json   the certificates and private keys of the cluster's CAs; the first one signs, and all are trusted
     ca.pem             their certificates alone, for clients
     enforced           exists once security is enforced
+    location.json      the nodes' present addresses (node_location.py)
+    seed               where `loggos join` last said that a member is
 
 Every node has the CA's key and issues its own certificate, which needs no quorum. Both processes of a node read the directory,
 and notice when `authorities.json` is replaced.
@@ -108,9 +110,9 @@ class SecretsDirectory:
             (self.path / _WRITE_TEST).unlink()
 
     def write(self, name: str, data: bytes) -> None:
-        """Replace a file of the directory atomically, readable only by its owner."""
+        """Replace a file of the directory atomically, readable only by the directory's owner, also if root writes it."""
         try:
-            write_private(self.path / name, data)
+            write_private(self.path / name, data, inherits_owner=True)
         except OSError as error:
             raise ConfigError(f"cannot write {self.path / name}: {error.strerror}: {_WRITE_HINT}") from None
 

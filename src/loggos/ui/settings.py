@@ -38,7 +38,7 @@ def settings_of(config: NodeConfig, consoles: tuple[str, ...]) -> Settings:
     from loggos.app.access import certificate_hosts
 
     return Settings(
-        hosts=config.client_address,
+        hosts=config.seen_locally(config.client_address),
         consoles=consoles,
         secrets=config.security.secrets,
         node=config.id,

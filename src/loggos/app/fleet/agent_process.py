@@ -159,4 +159,5 @@ class AgentProcess(NodeChild):
             "LANG": "C.UTF-8",
             "LOGGOS_NODE": str(self.config.id),
             "LOGGOS_HOST": self.config.host,
+            "LOGGOS_ADVERTISED_HOST": self.config.own_address[0],
         }

@@ -49,10 +49,19 @@ def service_options(config: NodeConfig, limits: ConnectionLimits = ConnectionLim
         built_on=f"{__released__} 00:00 UTC",
         environment=(("loggos.version", __version__), ("host.name", config.host)),
         configuration=configuration,
+        for_client=lambda settings, client: _for_client(config, settings, client),
         listeners=listeners.encode() if config.security.is_enabled else None,
         standalone=len(config.peer_addresses()) == 1,
         observer=str(config.id) in config.learners,
     )
+
+
+def _for_client(config: NodeConfig, settings: bytes, client: str) -> bytes:
+    """Return the node's `key=value` lines for a client. Behind NAT, one on the node's own machine gets the inner addresses."""
+    if config.inner_host and client == config.inner_host:
+        for address in map(config.address_of, client_ports(config.services).values()):
+            settings = settings.replace(f"={address}\n".encode(), f"={config.seen_locally(address)}\n".encode())
+    return settings
 
 
 class CoordinationNodeService(NodeService):

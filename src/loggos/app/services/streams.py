@@ -172,7 +172,7 @@ class StreamsNodeService(DataService):
         """Open the broker's partitions, and return its addresses for Kafka clients and for replication."""
         from loggos.streams.backup import PartitionSource  # imported late: the control process does not need it
         from loggos.streams.erasure import KeyEraser
-        from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL
+        from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, translated_addresses
         from loggos.streams.kafka.server import KafkaServer
         from loggos.streams.metrics import METRICS, BrokerMetrics
 
@@ -203,4 +203,5 @@ class StreamsNodeService(DataService):
         kafka = await network.listen(host, context.section.port, listener.connection)
         replicas = await network.listen(host, context.section.replica_port, broker.accept_leader, nodes_only=True)
         advertised = (Address(ADVERTISED, context.section.advertised_at(kafka.port)),) if context.section.advertised else ()
-        return context.address(PROTOCOL, kafka.port), context.address(REPLICAS, replicas.port), *advertised
+        translated = await translated_addresses(broker, kafka.port)
+        return context.address(PROTOCOL, kafka.port), context.address(REPLICAS, replicas.port), *advertised, *translated

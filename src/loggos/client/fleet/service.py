@@ -7,6 +7,7 @@ only after its follower has switched to it, and then names the unpublished repli
 
 from __future__ import annotations
 
+import os
 import secrets
 import threading
 from collections.abc import Callable, Collection, Sequence
@@ -15,8 +16,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from loggos.base.addresses import join_address, split_address
 from loggos.base.errors import LoggosError
-from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, ServiceListing, Traffic, usable_addresses
+from loggos.base.task_identity import own_task, task_hosts
+from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Replica, ServiceListing, Traffic, usable_addresses
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
@@ -129,7 +132,24 @@ class Watcher:
             wait_ms=wait_ms,
             **arguments,
         )
-        return msgspec.convert(reply, Listing)
+        return _decode_listing(reply, self._client)
+
+
+def _decode_listing(reply: object, client: FleetClient) -> Listing:
+    """Return an agent's listing. In a task behind NAT, the replicas on the task's own machine get their inner addresses."""
+    listing = msgspec.convert(reply, Listing)
+    advertised, inner = task_hosts()
+    if advertised == inner or not own_task(client.cluster):
+        return listing
+    if os.environ.get("LOGGOS_HOST") not in (inner, "0.0.0.0", "::"):  # the workload has set a LOGGOS_CLUSTER of its own
+        return listing
+
+    def reachable(replica: Replica) -> Replica:
+        host, port = split_address(replica.address)
+        return msgspec.structs.replace(replica, address=join_address(inner, port)) if host == advertised else replica
+
+    services = [msgspec.structs.replace(each, replicas=tuple(map(reachable, each.replicas))) for each in listing.services]
+    return msgspec.structs.replace(listing, services=tuple(services))
 
 
 class Service:
@@ -154,7 +174,7 @@ class Service:
         """Return the "host:port" of each ready replica. This blocks, and raises `ConnectError` if no agent can be reached."""
         with self._connect() as client:
             reply = client.call(WATCH_ROUTE, watcher=secrets.token_hex(16), service=self.name, is_leaving=True)
-        return [address for service in msgspec.convert(reply, Listing).services for address in usable_addresses(service.replicas)]
+        return [address for service in _decode_listing(reply, client).services for address in usable_addresses(service.replicas)]
 
     def subscribe(
         self, replace: Callable[[list[str]], None], busy: Callable[[], Collection[str]], failed: Callable[[Exception], None]

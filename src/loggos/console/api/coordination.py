@@ -109,9 +109,16 @@ async def list_sessions(call: Call, arguments: SessionSearch) -> dict[str, Any]:
         session = view.session(session_id)
         if session is not None and (not search or search in b"%#x %s %s" % (session.id, session.address, session.user)):
             found.append(session)
-    consoles = call.node.member.console_addresses()
+    consoles = _consoles(call)
     sessions = [_describe_session(each, consoles) for each in found[arguments.start : arguments.start + arguments.count]]
     return {"sessions": sessions, "total": len(found), "is_current": call.node.is_serving}
+
+
+def _consoles(call: Call) -> dict[Any, str]:
+    """Return where the caller reaches each node's admin API."""
+    config = call.node.config
+    own = {config.node: config.seen_locally(config.console_address)} if call.client.host == config.inner_host else {}
+    return call.node.member.console_addresses() | own
 
 
 async def show_session(call: Call, arguments: OneSession) -> dict[str, Any]:
@@ -119,7 +126,7 @@ async def show_session(call: Call, arguments: OneSession) -> dict[str, Any]:
     session = _CallerView(call).session(arguments.id)
     if session is None:
         raise ApiError(f"the session {arguments.id:#x} has ended, or belongs to another user", 404)
-    result = _describe_session(session, call.node.member.console_addresses())
+    result = _describe_session(session, _consoles(call))
     result |= {"watches": [], "watch_count": None, "is_current": call.node.is_serving}
     result["ephemerals"] = [path.decode() async for path in paced(list(islice(session.ephemerals, ROWS_MAX)), _STEP_ITEMS)]
     service = call.node.coordination.service

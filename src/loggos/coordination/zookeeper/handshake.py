@@ -63,7 +63,10 @@ class Handshake:
             return 0
         word = data[:4]
         if four_letter.is_known(word):
-            connection.queue(four_letter.answer(connection.server, word))
+            answer = four_letter.answer(connection.server, word)
+            connection.queue(
+                connection.server.service.options.for_client(answer, connection.address) if word == b"conf" else answer
+            )
             connection.close("a four-letter word was answered", event=NO_EVENT)
             return len(data)
         try:

@@ -102,6 +102,7 @@ class ReadingClient(ClientConnection, Protocol):
     """
 
     service: CoordinationService
+    address: str
     local_identities: Identities | None
     has_read_grant: Callable[[bytes], bool] | None
 
@@ -150,7 +151,7 @@ def _generated_node(client: ReadingClient, path: bytes) -> Znode:
     """
     if path != LISTENERS or client.service.options.listeners is None:
         raise ReadError(NO_NODE)
-    return Znode(client.service.options.listeners, READ_ACL, 0, 0, 0, 0)
+    return Znode(client.service.options.for_client(client.service.options.listeners, client.address), READ_ACL, 0, 0, 0, 0)
 
 
 def _lock_report(client: ReadingClient, path: bytes) -> Znode:

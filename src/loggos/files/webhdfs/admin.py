@@ -63,9 +63,12 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
     found = []
     for node in sorted([store.node for store in call.machine.blocks.stores if not store.is_removed]):
         store = call.machine.blocks.stores[node]
+        config = call.files.context.config
+        address = address_of(call.files.context, node, WEBHDFS)
+        is_local = node == config.id and call.request.headers["host"] == config.seen_locally(address)
         identity = {
             "node": node,
-            "webhdfs": address_of(call.files.context, node, WEBHDFS),
+            "webhdfs": config.seen_locally(address) if is_local else address,
             "rack": store.rack,
             "live": store.is_live,
         }

@@ -75,9 +75,10 @@ class Agent(BaseLogListener):
         return min((node.epoch for node in self.machine.nodes if node.is_live), default=None) == self.epoch
 
     def client_addresses(self) -> list[str]:
-        agents = [each for each in self.members.registrations if each.kind == AGENT]
+        agents = [each for each in self.members.registrations if each.kind == AGENT and each.node != self.config.id]
         published = sorted(address.at for each in agents for address in each.addresses if address.protocol == ZOOKEEPER)
-        return [address for address in dict.fromkeys([self.config.client_address, *published]) if address]
+        own = self.config.seen_locally(self.config.client_address)
+        return [address for address in dict.fromkeys([own, *published]) if address]
 
     async def propose(self, command: Command) -> Outcome | None:
         if self.log.leader == NO_NODE:

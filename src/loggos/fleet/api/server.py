@@ -173,5 +173,7 @@ class FleetApiServer:
             # Without users, an agent's address is on loopback, and means something else on another machine.
             is_reachable = self._access.is_enabled or registration.node in neighbours
             agents += [each.at for each in registration.addresses if each.protocol == PROTOCOL and is_reachable]
+        if call.client.host == config.inner_host:  # behind NAT, the caller already has the only address that works for it
+            agents = [each for each in agents if each != config.address_of(self._context.section.port)]
         token_file = "" if self._access.is_enabled else str(self._directory / TOKEN_FILE)
         return {"node": config.id, "agents": agents, "token_file": token_file, "routes": sorted(self.routes)}

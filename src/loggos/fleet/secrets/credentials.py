@@ -46,7 +46,7 @@ class TaskCredentials:
         login = context.access.users.task_logins.table.get(task.id)
         if login is None:
             raise LaunchError("the user who submitted it has been removed: submit it again as another user")
-        consoles = (context.config.console_address,) if context.config.console_address else ()
+        consoles = (context.config.seen_locally(context.config.console_address),) if context.config.console_address else ()
         profile = Profile(tuple(context.client_addresses()), consoles, login.user, password, self._trusted_cas())
         files = {**launch.files, PROFILE_FILE: profile.to_toml().encode()}
         path = Layout(Path(context.section.directory)).secrets(task.id) / PROFILE_FILE

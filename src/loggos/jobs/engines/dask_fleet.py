@@ -24,8 +24,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from loggos.base.addresses import join_address
-from loggos.base.task_identity import task_cluster
+from loggos.base.addresses import join_address, split_address
+from loggos.base.task_identity import task_cluster, task_hosts
 from loggos.jobs.engines.dask import DaskEngine
 from loggos.jobs.ledger.cluster import ClusterBackend
 from loggos.jobs.records import JobError
@@ -64,8 +64,13 @@ def _own_job() -> str:
 
 
 def _own_address() -> tuple[str, int]:
-    """Return the host at which other nodes reach this task, which is that of its own node, and the task's port."""
-    return task_cluster().partition(",")[0].rpartition(":")[0].strip("[]"), int(os.environ["PORT"])
+    """Return the host and the port on which this task listens."""
+    advertised, inner = task_hosts()
+    return inner if advertised == inner else os.environ["LOGGOS_HOST"], int(os.environ["PORT"])
+
+
+def _url(host: str, port: int) -> str:
+    return f"tls://{join_address(host, port)}"
 
 
 class FleetDaskEngine(DaskEngine):
@@ -87,10 +92,10 @@ class FleetDaskEngine(DaskEngine):
                 silence_logs=logging.CRITICAL,
             )
             started.callback(scheduler.close)
-            address = f"tls://{join_address(host, port)}"
+            advertised, inner = task_hosts()
             with closing(ClusterBackend(task_cluster())) as backend:
-                backend.write_note(job, SCHEDULER_NOTE, f"{os.environ['LOGGOS_TASK']} {address}")
-            super().__init__(address, shuffles=False, security=security)
+                backend.write_note(job, SCHEDULER_NOTE, f"{os.environ['LOGGOS_TASK']} {_url(advertised, port)}")
+            super().__init__(_url(inner, port), shuffles=False, security=security)
             self._started = started.pop_all()
 
     def close(self) -> None:
@@ -122,8 +127,12 @@ def run_worker(threads: int, memory_bytes: int) -> NoReturn:
 async def _serve(scheduler: str, threads: int, memory_bytes: int) -> None:
     """Work for the scheduler at this address until the connection to it ends."""
     host, port = _own_address()
+    advertised, inner = task_hosts()
+    scheduler_host, scheduler_port = split_address(scheduler.removeprefix("tls://"))
+    is_local = scheduler_host == advertised  # behind NAT, a machine may be unable to reach its own advertised address
     worker = await distributed.Worker(
-        scheduler,
+        _url(inner, scheduler_port) if is_local else scheduler,
+        contact_address=None if advertised == inner else _url(inner if is_local else advertised, port),
         host=host,
         port=port,
         nthreads=threads,

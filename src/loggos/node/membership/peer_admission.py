@@ -11,27 +11,34 @@ classifies a peer (safety rule 41). Let V be the slot of the list:
 A removed node may be the only one that knows its removal to be chosen. So it is admitted as a guest until a majority of the
 voters has the list on disk (safety rule 40). Then it is notified, and stops. A node never concludes from its own log that it was
 removed, because that entry may be about an earlier node with the same id.
+
+Addresses are only hints, since every connection is checked in this way. A node dials a peer where that peer says it is, or else
+where a third node is connected to it, or else where the list says. So nodes that have all moved need one address in common.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from typing import Final
 
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError, LoggosError, PeerError
 from loggos.base.ids import NODE_ID_MAX, NodeId
 from loggos.base.interfaces import Environment
-from loggos.base.limits import DISK_FULL_RETRY_MS, REMOVED_STOP_MS
+from loggos.base.limits import DISK_FULL_RETRY_MS, PEER_DIAL_MS, REMOVED_STOP_MS
 from loggos.node.config import NodeConfig, parse_address
 from loggos.node.interfaces import Logger
 from loggos.node.membership.nodes import configured_nodes
 from loggos.node.membership.saved_members import MemberRecord, NodeRemovedError, RecordStore
 from loggos.node.peers import PeerMesh, RemovedPeerError
 from loggos.node.registrations.state_machine import NodeInfo
-from loggos.node.wire import HAVE_IDENTITIES, Hello
+from loggos.node.wire import HAVE_IDENTITIES, FrameType, Hello, encode_hello, frame
 from loggos.storage.identity import NO_CLUSTER_ID
+
+GREETING_S: Final = 0.25  # for which a connection to a seed stays open, because the peer may still have its TLS handshake queued
 
 
 class Roster:
@@ -235,6 +242,37 @@ class Roster:
                 raise PeerError(f"node {node} announces an invalid address: {error}") from None
         elif node not in self._mesh.links:
             raise PeerError(f"node {node} is not a member: add nodes with `loggos join`, not in the configuration")
+        for other, joined, address in hello.connected or ():
+            if any((info.node, info.joined) == (other, joined) for info in self._missing()):
+                with suppress(ConfigError):
+                    self._mesh.set_peer(NodeId(other), parse_address(address))
+
+    def connected_voters(self, but: NodeId) -> tuple[tuple[int, int, str], ...]:
+        """Return the id, joining slot and announced address of each voter that is connected to this node, except one."""
+        hellos = [self._mesh.hello_of(node) for node in self.voters if node != but and self.is_connected(node)]
+        return tuple((hello.node, hello.joined, hello.address) for hello in hellos if hello is not None and hello.address)
+
+    def _missing(self) -> list[NodeInfo]:
+        return [info for node, info in self.nodes.items() if not self.is_connected(node)]
+
+    def is_cut_off(self) -> bool:
+        """Return whether this node lacks connections to a majority of the voters, or to all other members."""
+        is_alone = 0 < len(self._missing()) == len(self.nodes) - 1
+        return is_alone or 2 * sum(map(self.is_connected, self.voters)) <= len(self.voters)
+
+    async def look_for_members(self, host: str, port: int) -> None:
+        """Greet each missing member at `host`, on `port` and on its known port. The one that is there dials this node."""
+        for info in self._missing():
+            known = parse_address(info.address)
+            for address in dict.fromkeys([(host, known[1]), (host, port)]):
+                if address in (known, self._config.own_address) or info not in self._missing():
+                    continue
+                with suppress(OSError):
+                    async with asyncio.timeout(PEER_DIAL_MS / 1000):
+                        transport, _ = await self._env.network.connect(*address, asyncio.Protocol)
+                    with closing(transport):
+                        transport.writelines(frame(FrameType.HELLO, encode_hello(replace(self._mesh.hello, to=info.node))))
+                        await asyncio.sleep(GREETING_S)
 
     def drop_departed(self) -> None:
         """Close the connections to nodes that have left the cluster, and stop dialling them.

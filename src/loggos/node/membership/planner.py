@@ -134,11 +134,19 @@ class Planner:
     # --- the leader's own changes -----------------------------------------------------------------------------------------------
 
     def record_move(self) -> MembershipDetails:
-        """Return the member list with one address updated, if a node announces another address than the log has for it."""
-        for info in self._present.nodes:
-            address = self._view.announced_address(NodeId(info.node))
-            if address and address != info.address and self._at(address) in (None, info):
-                return self._with(replace(info, address=address))
+        """Return the member list with the addresses that the nodes announce, as far as no two members then share one.
+
+        All moves are recorded together, because nodes may have exchanged their addresses.
+        """
+        announced = {info: self._view.announced_address(NodeId(info.node)) for info in self._present.nodes}
+        moves = {info: address for info, address in announced.items() if address and address != info.address}
+        while moves:
+            nodes = tuple(replace(info, address=moves.get(info, info.address)) for info in self._present.nodes)
+            taken = [parse_address(info.address) for info in nodes]
+            possible = {info: address for info, address in moves.items() if taken.count(parse_address(address)) == 1}
+            if possible == moves:
+                return replace(self._present, nodes=nodes)
+            moves = possible
         return self._present
 
     def promote(self) -> MembershipDetails:

@@ -90,6 +90,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     user: str = ANONYMOUS
     caller: Caller | None = None
+    is_task = False  # its client id names a task of the fleet
     _frame_bytes = FRAME_BYTES  # a secured connection changes these two while its client signs in
     _parse = RawRequest
 

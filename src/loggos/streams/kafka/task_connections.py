@@ -32,6 +32,7 @@ class TaskConnections(BaseLogListener):
             connection.evict()
             return
         self._tasks[connection] = task
+        connection.is_task = True
         if self._changed is None:
             self._changed = self._broker.machine.tasks.watch()
             self._broker.context.log.subscribe(STREAMS, self)
