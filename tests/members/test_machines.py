@@ -32,11 +32,11 @@ class Operator:
     A packet capture on the switch runs from before the first machine exists.
     """
 
-    def __init__(self, root, stack):
+    def __init__(self, root, stack, network=None):
         self.root = root
         self._stack = stack
         self._began_s = time.monotonic()
-        self.network = PrivateNetwork(stack)
+        self.network = network or PrivateNetwork(stack)
         self.machines = {}
         self.profile = str(root / "admin.profile")
         self.capture = self._start_program("capture.py", SWITCH, CONTROL, *SECRETS)

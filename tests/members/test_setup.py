@@ -1,21 +1,17 @@
 """What `init` and `join` write on a machine, without starting a node."""
 
-import shutil
 import stat
-import subprocess
 import tomllib
 
 import pytest
 
 from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.errors import ConfigError
-from loggos.cli import systemd
 from loggos.cli.host_address import choose_host, default_interface
 from loggos.cli.init_cluster import StartOptions, init_from_backup, prepare_founder, update_config
 from loggos.cli.join import parse_console, read_token
 from loggos.cli.node_files import INIT_PENDING, NodeFiles, default_directories, format_toml
 from loggos.cli.node_settings import MachineOptions, first_settings, validated, with_cluster_settings, with_options
-from loggos.fleet.config import FleetConfig
 from loggos.security.join_tokens import JoinToken
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.reserved_ports import reserved_base
@@ -136,27 +132,6 @@ def test_the_token_comes_from_a_file_and_is_not_quoted_in_place_of_the_address(t
     assert (parse_console("node1"), parse_console("[::1]:80")) == (("node1", 8080), ("::1", 80))
     with pytest.raises(ConfigError, match=r"^the address of a node goes before the token: loggos join ADDRESS TOKEN$"):
         parse_console(TOKEN.text)
-
-
-def test_the_unit_is_enabled_and_does_not_replace_that_of_another_node(files, tmp_path):
-    units = tmp_path / "units"
-    for _ in range(2):
-        systemd.check_installable(files, units)
-        systemd.install(files, units)
-    assert f'node --config "{files.config}"\n' in (units / "multi-user.target.wants" / systemd.UNIT).read_text()
-    with pytest.raises(ConfigError, match="runs another node"):
-        systemd.check_installable(NodeFiles.locate(tmp_path / "other"), units)
-
-
-@pytest.mark.process
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
-def test_systemd_accepts_the_unit(tmp_path):
-    systemd.install(NodeFiles.locate(tmp_path / "100% of $it"), tmp_path, FleetConfig(directory=str(tmp_path / "100% of $it")))
-    own_user = systemd.runner_unit_text(NodeFiles.locate(tmp_path / "data"), FleetConfig(directory="/var/lib/loggos-fleet"), 0)
-    (tmp_path / "loggos-own.service").write_text(own_user)
-    units = [systemd.UNIT, systemd.RUNNER_UNIT, "loggos-own.service"]
-    done = subprocess.run(["systemd-analyze", "verify", *(tmp_path / unit for unit in units)], capture_output=True, text=True)
-    assert done.returncode == 0 and not any(unit in done.stderr for unit in units), done.stderr
 
 
 def test_a_restore_onto_a_node_that_did_not_start_from_that_backup_fails(files, machine, tmp_path):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import stat
 import sys
 import time
 from collections.abc import Iterator
@@ -21,25 +20,24 @@ from typing import Final, NoReturn
 from msgspec.structs import replace
 
 from loggos.app.saved_members_store import SecretsRecordStore
-from loggos.app.services.fleet import fleet_section
 from loggos.base.engine_names import HOW_TO_SWITCH, PAXOS
 from loggos.base.errors import ConfigError
-from loggos.cli import systemd
 from loggos.cli.engine_choice import choose_engine
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, warn
 from loggos.cli.host_address import detect_host
+from loggos.cli.installation import configure_for_systemd, install
 from loggos.cli.local_security import ensure_admin_profile
 from loggos.cli.members_client import call_repeatable
-from loggos.cli.node_files import INIT_PENDING, NodeFiles
+from loggos.cli.node_files import INIT_PENDING, RESTORE_DONE, NodeFiles
 from loggos.cli.node_process import make_data_directory, run_node
 from loggos.cli.node_settings import MachineOptions, as_seen_locally, first_settings, validated, with_options
 from loggos.cli.ports import check_ports_free
 from loggos.cli.up import ChildNode
-from loggos.client.admin_api import AdminClient, node_profile
-from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.client.membership import join_command
+from loggos.client.admin_api import AdminClient
+from loggos.client.membership import join_command, with_install
 from loggos.host.child import lock_holders
 from loggos.host.signals import exit_on_stop_signals, stop_signals
+from loggos.local.installation import check_installable
 from loggos.migration.import_checks import check_configuration
 from loggos.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import, pending_identity
 from loggos.node.config import NodeConfig, is_loopback, read
@@ -50,7 +48,6 @@ from loggos.storage import identity
 
 FOUNDER: Final = 1  # the id of the node that `init` creates
 TOKEN_VARIABLE: Final = "LOGGOS_JOIN_TOKEN"
-_RESTORE_DONE: Final = "restore.done"  # in the configuration directory; names the backup that the node has started from
 _JOIN_COMMANDS: Final = 2  # enough for a cluster that tolerates a failure
 
 
@@ -73,7 +70,7 @@ class StartOptions:
     def check(self, files: NodeFiles) -> None:
         """Raise ConfigError if the node cannot be started as requested. Changes nothing."""
         if self.has_unit:
-            systemd.check_installable(files, self.units, starts=self.install)
+            check_installable(files.config, files.data, self.units, starts=self.install)
         elif files.is_configured and lock_holders(str(files.data)):
             config = validated(read(files.config), files)
             hint = "see `loggos members ls`, or stop the node first to change its settings"
@@ -114,7 +111,7 @@ def init_from_backup(
     start.check(files)
     has_node = (files.data / identity.PATH).exists() and not (files.data / identity.RESTORING).exists()
     if files.is_configured and has_node:
-        restored = files.read(_RESTORE_DONE)
+        restored = files.read(RESTORE_DONE)
         if restored is None or backup not in ("", restored):
             hint = "omit --restore to start that node, or name an empty --data and --config-dir"
             raise ConfigError(f"the backup is not restored, because {files.data} holds the data of a node: {hint}")
@@ -134,7 +131,7 @@ def init_from_backup(
                 config = update_config(files, machine, cluster, consensus)
             else:
                 config = prepare_founder(files, machine, cluster or manifest.cluster, consensus or manifest.consensus)
-            restore.write(config, lambda: files.write(_RESTORE_DONE, manifest.name))
+            restore.write(config, lambda: files.write(RESTORE_DONE, manifest.name))
         warn(f"restored backup {manifest.name}")
     # A fresh process has no URL with credentials among its arguments, and no thread of fsspec that would make forking unsafe.
     flags = ["--install"] * start.install + ["--json"] * start.as_json + [f"--unit-dir={start.units}"] * bool(start.units)
@@ -224,7 +221,7 @@ def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> i
     config = _leave_runner_to_systemd(files, config, start)
     lines = [f"This machine is node {config.id} of cluster {config.cluster!r}, at {config.address}."]
     if start.has_unit:
-        lines.append(_install(files, config, start))
+        lines.append(install(files, config, start.units, starts=start.install))
     print(json.dumps(_describe(files, config)) if start.as_json else "\n".join(lines), flush=True)
     if not start.has_unit:
         _replace_process("node", "--config", str(files.config))
@@ -232,42 +229,7 @@ def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> i
 
 
 def _leave_runner_to_systemd(files: NodeFiles, config: NodeConfig, start: StartOptions) -> NodeConfig:
-    """If the node gets a unit, configure it for a runner that has one too. Return the configuration."""
-    if not start.has_unit or "fleet" not in config.services or (fleet := fleet_section(config)).runner == "external":
-        return config
-    from loggos.fleet.runner.client import shut_down_runner
-
-    shut_down_runner(fleet.directory)  # that of a node that ran in the foreground
-    table = read(files.config)
-    directory = str(systemd.STATE_DIRECTORIES / "loggos-fleet") if start.units is None else fleet.directory
-    table["fleet"] = {"directory": directory, **table["fleet"], "runner": "external"}
-    files.write_config(table)
-    return validated(table, files)
-
-
-def _install(files: NodeFiles, config: NodeConfig, start: StartOptions) -> str:
-    """Write the node's systemd unit, start it if that was requested, and return a line for the operator."""
-    fleet = fleet_section(config) if "fleet" in config.services else None
-    path = systemd.install(files, start.units, fleet)
-    if fleet is not None and systemd.has_own_user(fleet, os.geteuid()):
-        for program in (Path(sys.executable), Path(sys.executable).resolve(), Path(__file__)):
-            if closed := next((each for each in program.parents if not each.stat().st_mode & stat.S_IXOTH), None):
-                warn(f"no task can run, because the runner's user may not enter {closed}: install Loggos elsewhere, such as /opt")
-                break
-    if not start.install:
-        return f"Wrote and enabled {path}. The node runs once systemd starts that unit."
-    consoles = (as_seen_locally(config).console_address,)
-    api = AdminClient(consoles, node_profile(SecretsDirectory(config.security.secrets), (), consoles))
-
-    def responds() -> bool:
-        try:
-            api.call("members/authorities")  # needs no leader, which the first of several stopped nodes cannot have
-        except (ConnectError, OutcomeUnknown):
-            return False
-        return True
-
-    systemd.start_unit(responds)
-    return f"The node runs as {systemd.UNIT}, and starts at boot. Its log: journalctl -u loggos"
+    return configure_for_systemd(files, config, is_system_wide=start.units is None) if start.has_unit else config
 
 
 def _describe(files: NodeFiles, config: NodeConfig) -> dict[str, object]:
@@ -289,9 +251,7 @@ def start_founder(files: NodeFiles, config: NodeConfig, start: StartOptions) -> 
         if not start.has_unit:
             _announce(files, config, commands, start, "The node runs until Ctrl-C. The same command starts it again.")
             return _wait_for_exit(child)
-    how_it_runs = _install(files, config, start)
-    if start.install:
-        call_repeatable(api, "members/list")  # fails until the node has started
+    how_it_runs = install(files, config, start.units, starts=start.install)
     _announce(files, config, commands, start, how_it_runs)
     return ExitCode.OK
 
@@ -307,7 +267,7 @@ def _announce(files: NodeFiles, config: NodeConfig, commands: list[str], start: 
         f"\nTo use it as the administrator:\n\n    export LOGGOS_PROFILE={files.admin_profile}",
         *([f"\nOr open the console, and sign in with that profile: {config.ui_url}"] if config.ui_url else []),
         "\nTo tolerate a failure, run one of these on each of two more machines. Each works once, within an hour:\n",
-        *(f"    {command}" for command in commands),
+        *(f"    {with_install(command) if start.has_unit else command}" for command in commands),
         "\n`loggos members token` prints more, and `loggos members ls` shows the nodes.",
     ]
     print("\n".join(lines), flush=True)

@@ -31,6 +31,8 @@ COMMANDS: Final = (
     Command("init", _CLUSTER, "Start a secured cluster that other machines can join.", "loggos.cli.setup_commands:init"),
     Command("join", _CLUSTER, "Add this machine to a cluster.", "loggos.cli.setup_commands:join"),
     Command("members", _CLUSTER, "List, add, drain, remove and replace nodes.", "loggos.cli.members:members_app"),
+    Command("restart", _CLUSTER, "Restart this machine's node once the cluster can spare it.", "loggos.cli.installation:restart"),
+    Command("uninstall", _CLUSTER, "Stop this machine's node, and remove its units.", "loggos.cli.installation:uninstall"),
     Command("node", _CLUSTER, "Run one node of a cluster.", "loggos.cli.cluster:node"),
     Command("zookeeper", _CLUSTER, "Run one node from ZooKeeper's zoo.cfg.", "loggos.cli.zookeeper:zookeeper"),
     Command("runner", _CLUSTER, "Run the process that starts a node's tasks, for systemd.", "loggos.cli.runner:runner"),

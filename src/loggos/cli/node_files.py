@@ -7,6 +7,7 @@
     CONFIG/init.pending    exists until `init` has created the administrator
     CONFIG/join.claim      exists while a join is unfinished (security/join_tokens.py)
     CONFIG/join.done       the hash of the token with which the machine joined
+    CONFIG/restore.done    names the backup from which the node has started
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ SYSTEM_DIRECTORY: Final = Path("/etc/loggos")
 INIT_PENDING: Final = "init.pending"
 JOIN_CLAIM: Final = "join.claim"
 JOIN_DONE: Final = "join.done"
+RESTORE_DONE: Final = "restore.done"
 _HEADER: Final = "# The configuration of a Loggos node. `loggos init` and `loggos join` rewrite it when a flag changes a value.\n"
 _NODE_DATA: Final = ("identity.json", "journal", "snapshots", "data")
 
@@ -91,6 +93,11 @@ class NodeFiles:
     def has_data(self) -> bool:
         """Whether a node has stored anything in the data directory."""
         return any(os.path.exists(self.data / name) for name in _NODE_DATA)
+
+    def entries(self) -> list[Path]:
+        """Return all that Loggos may have put into the configuration directory, with the configuration file last."""
+        marks = [self.directory / name for name in (INIT_PENDING, JOIN_CLAIM, JOIN_DONE, RESTORE_DONE)]
+        return [*marks, self.admin_profile, self.secrets, self.config]
 
     def read(self, name: str) -> str | None:
         """Return the text of a file in the configuration directory, or None if it does not exist. Raises ConfigError."""

@@ -1,0 +1,177 @@
+"""What people see of a machine's installation: the end of `--install`, `loggos restart` and `loggos uninstall`."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import nullcontext, suppress
+from pathlib import Path
+from typing import Annotated
+
+from typer import Option
+
+from loggos import __version__
+from loggos.app.services.fleet import fleet_section
+from loggos.base.errors import ConfigError
+from loggos.base.users import process_user
+from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.framework import JsonOption, YesOption
+from loggos.cli.members_client import confirm
+from loggos.cli.node_files import NodeFiles
+from loggos.cli.node_settings import as_seen_locally, validated
+from loggos.cli.setup_commands import ConfigDirOption
+from loggos.fleet.fleet_file.values import parse_duration
+from loggos.fleet.runner.client import shut_down_runner
+from loggos.host.child import lock_holders
+from loggos.local import installation
+from loggos.local.own_node import OwnNode
+from loggos.local.ownership import data_entries, runner_entries
+from loggos.local.prepare import is_removed
+from loggos.local.restart_turn import NoTurnError, RestartTurn
+from loggos.local.systemctl import JOURNAL, NODE, show
+from loggos.local.units import Units
+from loggos.node.config import NodeConfig, read
+
+
+def configure_for_systemd(files: NodeFiles, config: NodeConfig, *, is_system_wide: bool) -> NodeConfig:
+    """Adapt a node's configuration file to its units, and return the resulting configuration."""
+    table = read(files.config)
+    if "fleet" in table and (fleet := fleet_section(config)).runner != "external":
+        shut_down_runner(fleet.directory)  # that of a node that ran in the foreground
+        directory = installation.RUNNER_DIRECTORY if is_system_wide else fleet.directory
+        table["fleet"] = {"directory": directory, **table["fleet"], "runner": "external"}
+    if "files" in table and config.security.mode != "enforced":  # anonymous clients may rely on the superuser's name
+        table["files"].setdefault("superuser", process_user())
+    if table != read(files.config):
+        files.write_config(table)
+    return validated(table, files)
+
+
+def install(files: NodeFiles, config: NodeConfig, directory: Path | None, *, starts: bool) -> str:
+    """Write the node's units to `directory` or to systemd's own, start them if `starts`, and return a line for the operator."""
+    units = Units(files.config, config, os.geteuid())
+    directory = directory or installation.SYSTEM_UNITS
+    if not starts:
+        installation.write_units(units, directory)
+        return f"Wrote and enabled {directory / NODE}. The node runs once systemd starts that unit."
+    installation.check_startable(units)
+    trial = " A trial task has run on it." if _restart(units, directory, keeps_tasks=True) else ""
+    return f"The node runs as {NODE}, and starts at boot.{trial} Its log: {JOURNAL}"
+
+
+def _restart(units: Units, directory: Path, *, keeps_tasks: bool) -> bool:
+    """Restart the node under these units, and return whether a trial task has run on it."""
+    try:
+        installation.restart(units, directory, keeps_tasks=keeps_tasks)
+        if not units.fleet:
+            return False
+        if obstacle := OwnNode(as_seen_locally(units.config)).run_trial_task():
+            warn(f"no trial task was run, because {obstacle}")
+    except installation.StartError as error:
+        raise CommandError(Situation.UNHEALTHY, str(error)) from None
+    return not obstacle
+
+
+def restart(
+    keep_tasks: Annotated[bool, Option("--keep-tasks", help="Restart only the node, and not its runner and tasks")] = False,
+    force: Annotated[bool, Option("--force", help="Do not wait until the cluster can spare this node")] = False,
+    timeout: Annotated[str, Option(metavar="DURATION", help="How long to wait for that")] = "30m",
+    as_json: JsonOption = False,
+) -> None:
+    """Restart this machine's installed node, once the cluster can spare it.
+
+    Run this after an upgrade of Loggos or Python, or an edit of node.toml. The tasks move to other nodes meanwhile. Machines that
+    run it at the same time take turns.
+
+    Example: loggos restart
+    """
+    timeout_s = parse_duration(timeout) / 1000
+    _require_root("restart")
+    if (found := installation.find_installed()) is None:
+        raise ConfigError("no node is installed on this machine: run `loggos init` or `loggos join` with --install")
+    directory, config_file = found
+    files = NodeFiles.locate(None, config_file.parent)
+    installation.check_installable(files.config, files.data, directory, starts=True)
+    config = configure_for_systemd(files, validated(read(files.config), files), is_system_wide=True)
+    units = Units(files.config, config, os.geteuid())
+    installation.check_startable(units)
+    if keep_tasks and installation.is_runner_outdated(units, directory):
+        raise ConfigError("the runner's unit has changed, so its tasks must restart too: omit --keep-tasks")
+    is_up = show(NODE, "ActiveState") == "active"
+    turn = RestartTurn(OwnNode(as_seen_locally(config)).api, config.id, warn)
+    try:
+        with turn.held(timeout_s) if is_up and not force else nullcontext():
+            has_run_trial = _restart(units, directory, keeps_tasks=keep_tasks)
+    except NoTurnError as error:
+        message = f"nothing was restarted, because the cluster cannot spare this node: {error}. Fix that, or add --force"
+        raise CommandError(Situation.REJECTED, message) from None
+    result = {"node": config.id, "version": __version__, "has_run_trial_task": has_run_trial}
+    print(json.dumps(result) if as_json else f"Restarted node {config.id}, which runs Loggos {__version__}.")
+
+
+def uninstall(
+    purge: Annotated[bool, Option("--purge", help="Also delete the node's data, secrets, configuration and task logs")] = False,
+    config_dir: ConfigDirOption = None,
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Stop this machine's node, and remove its systemd units.
+
+    Its data stays, and `loggos init --install` starts it again. To leave the cluster, run `loggos members remove` first.
+
+    Example: loggos uninstall
+    """
+    _require_root("uninstall")
+    found = installation.find_installed()
+    files = NodeFiles.locate(None, found[1].parent if found and config_dir is None else config_dir)
+    if found and found[1] != files.config:
+        raise ConfigError(f"the installed node has the configuration {found[1]}: omit --config-dir")
+    units = Units(files.config, validated(read(files.config), files), 0) if files.is_configured else None
+    paths = [str(files.directory), *(path for role, path in units.directories.items() if role != "secrets")] if units else []
+    is_member = units is not None and not is_removed(units.record)
+    if purge and units:
+        risk = " The node is still a member, so data of which it has the only copy is lost." if is_member else ""
+        confirm(f"The files of node {units.config.id} in {', '.join(paths)} will be deleted.{risk}", yes)
+    if found:
+        installation.remove_units(found[0])
+    lines = ["Stopped the node, and removed its units." if found else "No node is installed on this machine."]
+    if units and purge:
+        _purge(files, units)
+        lines.append(f"Deleted its files in {', '.join(paths)}.")
+    elif units:
+        if found:
+            _return_runner_to_node(files)
+        lines.append(f"Its files stay in {', '.join(paths)}; --purge deletes them.")
+    if units and is_member:
+        lines.append(f"Any other nodes count it as down until you run `loggos members remove {units.config.id}` there.")
+    result = {"was_installed": bool(found), "deleted": paths if purge else [], "kept": [] if purge else paths}
+    print(json.dumps(result) if as_json else "\n".join(lines))
+
+
+def _return_runner_to_node(files: NodeFiles) -> None:
+    """Let the node start its own runner, in case that it runs in the foreground next."""
+    table = read(files.config)
+    if table.get("fleet", {}).pop("runner", None):
+        files.write_config(table)
+
+
+def _purge(files: NodeFiles, units: Units) -> None:
+    """Delete what Loggos has stored, and the directories that this leaves empty. The configuration goes last, for a retry."""
+    if lock_holders(str(files.data)):
+        raise ConfigError(f"nothing was deleted, because a node still uses {files.data}: stop it first")
+    directories = [files.data, files.directory]
+    if units.fleet:
+        shut_down_runner(units.fleet.directory)
+        directories.append(Path(units.fleet.directory))
+        installation.delete(runner_entries(directories[-1]))
+    installation.delete([*data_entries(files.data), *files.entries()])
+    for directory in directories:
+        with suppress(OSError):  # it is a mount point, or holds other files
+            directory.rmdir()
+        if left := sorted(path.name for path in directory.glob("*") if path.name != "lost+found"):
+            warn(f"{directory} stays, because it holds files that are not the node's, such as {left[0]}")
+
+
+def _require_root(command: str) -> None:
+    if os.geteuid() != 0:
+        raise ConfigError(f"`loggos {command}` manages system services: run it with sudo")

@@ -1,0 +1,163 @@
+"""Installs, starts and removes a machine's units. Each operation can be repeated after an interruption."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from loggos.base.errors import ConfigError, LoggosError
+from loggos.local import ownership
+from loggos.local.prepare import is_removed
+from loggos.local.systemctl import JOURNAL, NODE, PREPARE, RUNNER, is_systemd_running, last_line, show, stop, systemctl
+from loggos.local.units import TARGET, Units, config_file_of, quoted
+from loggos.node.membership.saved_members import NodeRemovedError
+from loggos.security.private_files import write_private
+
+SYSTEM_UNITS: Final = Path("/etc/systemd/system")
+RUNNER_DIRECTORY: Final = "/var/lib/loggos-fleet"
+
+
+class StartError(LoggosError):
+    """An installed unit did not start."""
+
+
+def check_installable(config_file: Path, data: Path, directory: Path | None, *, starts: bool = False) -> None:
+    """Raise ConfigError if the units could not be written to `directory`, or would replace those of another node.
+
+    With `starts`, also check that they could run on this machine. That creates the node's user, and changes nothing else.
+    """
+    if starts and not is_systemd_running():
+        raise ConfigError("--install needs systemd, which does not run here: omit it, or write the unit with --unit-dir DIR")
+    if directory is None and os.geteuid() != 0:
+        raise ConfigError(f"--install writes to {SYSTEM_UNITS}: run the command as root, or name another with --unit-dir")
+    for path in (config_file, data):
+        quoted(str(path))
+    unit = (directory or SYSTEM_UNITS) / NODE
+    if (existing := _read(unit)) and config_file_of(existing) != config_file:
+        raise ConfigError(f"{unit} runs another node: disable and delete it, or omit --install")
+    if starts:
+        _check_access([Path(sys.executable), Path(__file__)], "install Loggos in /opt with the system's Python and umask 022")
+        above = [next(each for each in path.resolve().parents if each.exists()) for path in (config_file.parent, data)]
+        _check_access(above, "let all users enter it with `chmod o+x`, or keep the node's directories elsewhere")
+
+
+def check_startable(units: Units) -> None:
+    """Raise ConfigError if the node would not come back from a restart under these units."""
+    if is_removed(units.record):
+        raise NodeRemovedError(units.config.id)
+    security = units.config.security
+    own = [Path(path) for path in (security.certificate, security.key, security.ca) if path]
+    outside = [path for path in own if not path.resolve().is_relative_to(security.secrets)]
+    _check_access(outside, f"let the group {ownership.NODE_USER} read it and enter its directories")
+
+
+def _check_access(paths: Iterable[Path], advice: str) -> None:
+    if os.geteuid() == 0:
+        user = ownership.create_users()
+        for path in paths:
+            if not ownership.may_access(user, path):
+                raise ConfigError(f"the node runs as the user {user.pw_name}, who cannot read {path.resolve()}: {advice}")
+
+
+def find_installed() -> tuple[Path, Path] | None:
+    """Return the directory of this machine's units and their node's configuration file, or None if there are no units.
+
+    Raises ConfigError if the node's unit was written by hand.
+    """
+    loaded = show(NODE, "FragmentPath") if is_systemd_running() else ""
+    unit = Path(loaded or SYSTEM_UNITS / NODE)
+    if not (text := _read(unit)):
+        return None
+    if (config_file := config_file_of(text)) is None:
+        raise ConfigError(f"{unit} was not written by --install: manage it with systemctl")
+    return unit.parent, config_file
+
+
+def write_units(units: Units, directory: Path) -> None:
+    """Write the units durably, and enable the node's. Raises ConfigError."""
+    texts = units.texts()
+    link = _enabling_link(directory)
+    try:
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.unlink(missing_ok=True)
+        link.symlink_to(Path("..") / NODE)
+        for name, text in texts.items():
+            write_private(directory / name, text.encode())
+            (directory / name).chmod(0o644)
+        if RUNNER not in texts:
+            (directory / RUNNER).unlink(missing_ok=True)
+    except OSError as error:
+        raise ConfigError(f"cannot write the units to {directory}: {error.strerror}: check its permissions") from None
+
+
+def is_runner_outdated(units: Units, directory: Path) -> bool:
+    """Return whether the runner's installed unit differs from the one in `units`."""
+    return _read(directory / RUNNER) != units.texts().get(RUNNER, "")
+
+
+def restart(units: Units, directory: Path, *, keeps_tasks: bool) -> None:
+    """Stop the node, write its units, and start it. With `keeps_tasks`, the runner continues unless its unit has changed.
+
+    Raises ConfigError, or StartError with the failing process's last words.
+    """
+    try:
+        if not keeps_tasks or is_runner_outdated(units, directory):
+            stop(RUNNER)  # before its unit is written, or an interruption would leave a runner that only seems current
+        write_units(units, directory)
+        systemctl("daemon-reload")
+    except (KeyboardInterrupt, ConfigError):
+        with suppress(ConfigError):
+            systemctl("start", "--no-block", RUNNER)
+        raise
+    _start("restart", NODE)
+    if units.fleet:
+        _start("start", RUNNER)
+
+
+def _start(verb: str, unit: str) -> None:
+    try:
+        systemctl(verb, unit)
+    except ConfigError as error:
+        culprit = PREPARE if show(PREPARE, "ActiveState") == "failed" else unit
+        reason = last_line(culprit).removeprefix("loggos: ") or str(error)
+        raise StartError(f"{unit} is installed, but did not start: {reason}. systemd keeps trying; see `{JOURNAL}`") from None
+
+
+def remove_units(directory: Path) -> None:
+    """Stop the tasks and the node, and delete the units. Drop-in files stay. Raises ConfigError."""
+    if is_running := is_systemd_running():
+        stop(RUNNER, NODE, RUNNER)  # a node in a crash loop starts its runner again
+    delete([_enabling_link(directory), *(directory / name for name in (RUNNER, PREPARE, NODE))])
+    if is_running:
+        systemctl("daemon-reload")
+        systemctl("reset-failed", "loggos*.service")
+
+
+def delete(paths: Iterable[Path]) -> None:
+    """Delete the files and folders that exist among `paths`, without following links. Raises ConfigError."""
+    for path in paths:
+        try:
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink(missing_ok=True)
+        except OSError as error:
+            raise ConfigError(f"cannot delete {path}: {error.strerror}: fix that, and run the command again") from None
+
+
+def _enabling_link(directory: Path) -> Path:
+    return directory / f"{TARGET}.wants" / NODE  # what `systemctl enable` creates
+
+
+def _read(unit: Path) -> str:
+    try:
+        return unit.read_text("utf-8", "replace")
+    except FileNotFoundError:
+        return ""
+    except OSError as error:
+        raise ConfigError(f"cannot read {unit}: {error.strerror}: check its permissions") from None

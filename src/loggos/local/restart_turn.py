@@ -1,0 +1,106 @@
+"""Waits until the cluster can spare this machine's node, and keeps other machines from restarting meanwhile.
+
+The cluster grants the turn (`members/restart`). A node of release 0.7.0 does not know that call, so the machines that upgrade
+from it take a lock instead, and the first of them requires all other nodes to be healthy.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Final
+
+import loggos
+from loggos.base.errors import LoggosError
+from loggos.client.admin_api import AdminClient, AdminError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.client.membership import Member, member_id
+
+_POLL_S: Final = 2.0
+_NOT_FOUND: Final = 404
+_LOCK: Final = "/loggos/restart"
+
+
+class NoTurnError(LoggosError):
+    """The cluster could not spare the node in time. The message is the reason."""
+
+
+class RestartTurn:
+    """The turn of `node`, whose admin API `api` calls. `report` receives warnings, and the reasons for waiting."""
+
+    def __init__(self, api: AdminClient, node: int, report: Callable[[str], None]) -> None:
+        self._api = api
+        self._node = node
+        self._report = report
+        self._lock: ExitStack | None = None
+
+    @contextmanager
+    def held(self, timeout_s: float) -> Iterator[None]:
+        """Run the block during the turn, or raise NoTurnError. After a failure the turn only expires, which delays the others."""
+        try:
+            self._wait(time.monotonic() + timeout_s)
+            yield
+        finally:
+            if self._lock is not None:
+                with suppress(LoggosError):  # the session has ended with the only node
+                    self._lock.close()
+        try:
+            self._api.call("members/restart", node=self._node, release=True)
+        except LoggosError as error:
+            self._report(f"the next machine's restart may wait until this one's turn expires: {error}")
+
+    def _wait(self, deadline: float) -> None:
+        shown = ""
+        while True:
+            try:
+                reasons = "; ".join(self._obstacles())
+            except (ConnectError, OutcomeUnknown) as error:
+                reasons = str(error)
+            if not reasons:
+                return
+            if time.monotonic() > deadline:
+                raise NoTurnError(reasons)
+            if reasons != shown:
+                self._report(f"waiting: {reasons}")
+                shown = reasons
+            time.sleep(_POLL_S)
+
+    def _obstacles(self) -> Sequence[str]:
+        if (reasons := self._ask(self._api)) is not None:
+            return reasons
+        members = self._api.call("members/list")
+        others = [each for each in members if each["node"] != self._node]
+        if others and not self._take_lock(members):
+            return ["another machine is restarting"]
+        if behind := [each["node"] for each in others if not self._is_healthy(each)]:
+            return [f"node {node} is down or catching up" for node in behind]
+        answers = (self._ask(self._api.at([each["console"]])) for each in others)
+        return next((reasons for reasons in answers if reasons is not None), ())
+
+    def _ask(self, api: AdminClient) -> Sequence[str] | None:
+        """Return why the turn is not granted, which is nothing if it is, or None if that node runs 0.7.0."""
+        try:
+            turn: dict[str, Any] = api.call("members/restart", node=self._node)
+        except AdminError as error:
+            if error.status == _NOT_FOUND:
+                return None
+            raise
+        if not turn["granted"]:
+            return turn["reasons"] or ["the cluster has not granted the turn"]
+        for warning in turn["warnings"]:
+            self._report(warning)
+        return ()
+
+    def _is_healthy(self, member: Member) -> bool:
+        is_current = member["is_connected"] and member["is_caught_up"]
+        return bool(is_current) and not self._api.call("members/progress", **member_id(member))["is_down"]
+
+    def _take_lock(self, members: Sequence[Member]) -> bool:
+        if self._lock is None:
+            hosts = ",".join(each["zookeeper"] for each in members if each["zookeeper"])
+            with suppress(loggos.LockTimeout), ExitStack() as stack:
+                cluster = stack.enter_context(loggos.connect(hosts, profile=self._api.profile))
+                stack.enter_context(cluster.lock(_LOCK, timeout=_POLL_S))
+                self._lock = stack.pop_all()
+        return self._lock is not None

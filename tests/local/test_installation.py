@@ -1,0 +1,78 @@
+"""What can be checked without starting the units. tests/guest runs them."""
+
+import shutil
+import socket
+import subprocess
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.app.saved_members_store import record_store
+from loggos.base.errors import ConfigError
+from loggos.cli.node_files import NodeFiles
+from loggos.cli.node_settings import MachineOptions, first_settings, validated
+from loggos.lib.sd_notify import Notifier
+from loggos.local import installation
+from loggos.local.prepare import is_removed
+from loggos.local.systemctl import NODE, RUNNER
+from loggos.local.units import Units, config_file_of
+from loggos.node.membership.saved_members import founder_record
+
+
+@pytest.fixture
+def files(tmp_path):
+    return NodeFiles.locate(tmp_path / "100% of $it")
+
+
+def units_of(files, installer=0, **sections):
+    table = first_settings(files, "loggos", 1, MachineOptions(), lambda: "127.0.0.1") | sections
+    return Units(files.config, validated({key: value for key, value in table.items() if value}, files), installer)
+
+
+def test_the_unit_is_enabled_and_does_not_replace_that_of_another_node(files, tmp_path):
+    for _ in range(2):
+        installation.check_installable(files.config, files.data, tmp_path)
+        installation.write_units(units_of(files), tmp_path)
+    assert config_file_of((tmp_path / "multi-user.target.wants" / NODE).read_text()) == files.config
+    with pytest.raises(ConfigError, match="runs another node"):
+        installation.check_installable(tmp_path / "other.toml", files.data, tmp_path)
+
+
+def test_only_the_runners_own_settings_outdate_it(files, tmp_path):
+    installation.write_units(units_of(files), tmp_path)
+    assert not installation.is_runner_outdated(units_of(files, place={"zone": "west"}), tmp_path)
+    assert installation.is_runner_outdated(units_of(files, fleet={"task_ports": [21_000, 21_009]}), tmp_path)
+    assert installation.is_runner_outdated(units_of(files, fleet=None), tmp_path)
+    installation.write_units(units_of(files, fleet=None), tmp_path)
+    assert not (tmp_path / RUNNER).exists() and RUNNER not in (tmp_path / NODE).read_text()
+
+
+def test_only_a_record_of_its_removal_keeps_a_node_stopped(files):
+    units = units_of(files)
+    assert not is_removed(units.record)
+    for was_removed in (False, True):
+        record_store(units.config).write(replace(founder_record(1), is_removed=was_removed))
+        assert is_removed(units.record) == was_removed
+    units.record.write_bytes(b"\xff")
+    assert not is_removed(units.record)
+
+
+@pytest.mark.process
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
+@pytest.mark.parametrize("installer", [0, 1000])
+def test_systemd_accepts_unusual_paths(files, tmp_path, installer):
+    installation.write_units(units_of(files, installer), tmp_path)
+    units = list(tmp_path.glob("*.service"))
+    done = subprocess.run(["systemd-analyze", "verify", *units], capture_output=True, text=True)
+    assert done.returncode == 0 and not any(unit.name in done.stderr for unit in units), done.stderr
+
+
+def test_notifications_reach_the_socket_which_children_do_not_inherit(tmp_path_factory):
+    address = str(tmp_path_factory.mktemp("s") / "s")
+    variables = {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": "60000000", "WATCHDOG_PID": "1"}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(address)
+        notifier = Notifier(variables)
+        notifier.send("READY=1", "STATUS=two\nlines")
+        assert manager.recv(100) == b"READY=1\nSTATUS=two lines"
+    assert (variables, notifier.watchdog_interval_s) == ({}, 15)
