@@ -1,0 +1,41 @@
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from tests.guest import image
+from tests.guest.machine import Guest
+from tests.members.network import PrivateNetwork
+from tests.skip_ledger import may_make_networks
+
+
+@pytest.fixture
+def stack():
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def network(stack):
+    if not (image.may_run_guests() and may_make_networks()):
+        pytest.skip("a guest needs root on x86-64 Linux, mmdebstrap, e2fsprogs and user-mode-linux")
+    return PrivateNetwork(stack)
+
+
+def print_journal(guest):
+    with suppress(OSError):
+        if guest.is_running:
+            guest.run("journalctl -u 'loggos*' --lines 600 --no-hostname | grep -v audit | tail -100", None)
+
+
+@pytest.fixture
+def boot(stack, network, tmp_path):
+    """Return a function that boots a fresh guest."""
+
+    def boot(suite=image.DEBIAN_13, number=1):
+        guest = Guest(tmp_path / f"guest{number}", suite, network, number)
+        stack.callback(guest.close)
+        stack.callback(print_journal, guest)
+        guest.boot()
+        return guest
+
+    return boot

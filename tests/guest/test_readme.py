@@ -1,0 +1,65 @@
+"""The README's production commands work on a real operating system, and what they set up survives a reboot."""
+
+import pytest
+
+from tests.guest import steps
+from tests.guest.image import DEBIAN_12, DEBIAN_13
+from tests.guest.steps import AS_ADMIN, AS_ALICE
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
+
+# At SIGTERM it outlasts the hand-over's deadline, and then needs the node.
+SAVER = """\
+[service.saver]
+command = "trap 'sleep 35; loggos znode create /shop/saved yes; exit' TERM; python -c 'import crc32c' && ./wait.sh & wait"
+stop_timeout = "5m"
+roles = ["shop"]
+"""
+# Each line prints a word if a task can do what it must not.
+INTRUDER = """\
+ls /var/lib/loggos && echo data
+cat /etc/loggos/secrets/authorities.json && echo secrets
+cat /etc/loggos/admin.profile && echo profile
+python -c 'import socket; socket.socket(socket.AF_UNIX).connect("/var/lib/loggos-fleet/runner.sock")' && echo runner
+id -un
+"""
+
+
+def check_users_and_limits(guest):
+    guest.until(f"curl -fsk https://{guest.host}:8090/static/layout.css >/dev/null")  # which starts the console's process
+    assert steps.users_of(guest, "loggos") == {"loggos"}
+    assert steps.users_of(guest, "loggos-runner") == {"root", "loggos-tasks", "loggos-proxy"}
+    guest.write("intruder.sh", INTRUDER)
+    guest.run("test -S /var/lib/loggos-fleet/runner.sock")
+    assert guest.run(f'{AS_ALICE} loggos run -- sh -c "$(cat intruder.sh)" 2>/dev/null') == "loggos-tasks"
+    assert "cgroup v2" in guest.until(f"{AS_ADMIN} loggos status")
+    guest.run(f"""{AS_ALICE} loggos run --memory 64MiB -- python -c 'b"x" * 10**8'""", code=137)
+
+
+def deploy_saver(guest):
+    guest.write("saver/fleet.toml", SAVER)
+    guest.write("saver/requirements.txt", "crc32c")  # compiled, so it loads only from a mount that allows executing
+    guest.write("saver/wait.sh", "#!/bin/sh\necho waiting\nexec sleep infinity")
+    guest.run(f"chmod +x saver/wait.sh; {AS_ALICE} loggos fleet apply saver")
+    guest.until(f"{AS_ALICE} loggos fleet logs saver | grep waiting")
+
+
+@pytest.mark.parametrize("suite", [DEBIAN_13, pytest.param(DEBIAN_12, marks=pytest.mark.full)])
+def test_the_shop_is_installed_by_the_readme_and_survives_a_reboot(boot, suite):
+    guest = boot(suite)
+    steps.install_wheel(guest)
+    installed, *_ = [guest.run(each) for each in steps.printed("README.md", "In production") if " join " not in each]
+    assert "A trial task has run" in installed
+    assert f"sudo loggos join {guest.host}:8080" in installed
+    steps.deploy_shop(guest)
+    first = steps.order(guest, "tea")
+    deploy_saver(guest)
+    check_users_and_limits(guest)
+
+    guest.reboot()
+    second = steps.order(guest, "cocoa")
+    guest.until(f"{AS_ALICE} loggos topic tail shop-orders --from earliest --quiet 2 | grep -ce {first} -e {second} | grep -x 2")
+    assert guest.run(f"{AS_ALICE} loggos znode get /shop/saved") == "yes"
+    guest.until(f"{AS_ALICE} loggos sql < examples/shop/sales.sql | grep cocoa")
+    guest.until(f"{AS_ADMIN} loggos status")
+    assert guest.run("systemctl is-system-running --wait") == "running"
