@@ -127,6 +127,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-spark": lambda: not os.environ.get("LOGGOS_SPARK_PYTHON"),
     "no-npm": lambda: shutil.which("npm") is None,
     "no-promtool": lambda: shutil.which("promtool") is None,
+    "no-nft": lambda: shutil.which("nft") is None,
     "no-curl": lambda: shutil.which("curl") is None,
     "no-kcat": lambda: shutil.which("kcat") is None,
     "no-java-compiler": lambda: not has_java_compiler(),

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from contextlib import ExitStack
 
 SUBNET = "10.77.0"
+INNER_SUBNET = "192.168.77"
+_NAT_RULES = f"""
+table ip router {{
+    chain inbound {{ type nat hook prerouting priority dstnat; iifname "eth0" dnat to {INNER_SUBNET}.2; }}
+    chain outbound {{ type nat hook postrouting priority srcnat; oifname "eth0" masquerade; }}
+    chain hairpin {{ type filter hook input priority filter; iifname "inner" meta l4proto tcp counter drop; }}
+}}
+"""
 
 
 class PrivateNetwork:
@@ -13,6 +22,7 @@ class PrivateNetwork:
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
+        self._routers: list[list[str]] = []
         _, self.switch = self._namespace()
         self.ip(self.switch, "link add br0 type bridge", f"addr add {SUBNET}.254/24 dev br0", "link set br0 up")
 
@@ -23,6 +33,29 @@ class PrivateNetwork:
         self.ip(self.switch, f"link add {port} type veth peer name eth0 netns {pid}", f"link set {port} master br0 up")
         self.ip(prefix, f"addr add {SUBNET}.{number}/24 dev eth0", "link set eth0 up")
         return prefix
+
+    def add_machine_behind_nat(self, number: int) -> list[str]:
+        """Like `add_machine`, but SUBNET.`number` belongs to a router that forwards all ports, and does not hairpin."""
+        router = self.add_machine(number)
+        self._routers.append(router)
+        pid, prefix = self._namespace()
+        self.ip(router, f"link add inner type veth peer name eth0 netns {pid}")
+        self.ip(router, f"addr add {INNER_SUBNET}.1/24 dev inner", "link set inner up")
+        self.ip(
+            prefix, f"addr add {INNER_SUBNET}.2/24 dev eth0", "link set eth0 up", f"route add {SUBNET}.0/24 via {INNER_SUBNET}.1"
+        )
+        subprocess.run([*router, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"], check=True)
+        subprocess.run([*router, "nft", "-f", "-"], input=_NAT_RULES, text=True, check=True)
+        return prefix
+
+    def hairpin_packets(self) -> int:
+        """Return how many packets the machines behind NAT have sent to their own outer addresses."""
+        rules = [subprocess.check_output([*router, "nft", "list", "ruleset"], text=True) for router in self._routers]
+        return sum(int(re.search(r"counter packets (\d+)", each)[1]) for each in rules)
+
+    def renumber(self, prefix: list[str], number: int) -> None:
+        """Give a machine the address SUBNET.`number` in place of its own, as DHCP might."""
+        self.ip(prefix, "addr flush dev eth0", f"addr add {SUBNET}.{number}/24 dev eth0")
 
     def unplug(self, number: int) -> None:
         """Disconnect a machine, so that its peers get no answer at all."""

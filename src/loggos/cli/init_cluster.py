@@ -17,8 +17,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn
 
-from msgspec.structs import replace
-
 from loggos.app.saved_members_store import SecretsRecordStore
 from loggos.base.engine_names import HOW_TO_SWITCH, PAXOS
 from loggos.base.errors import ConfigError
@@ -32,6 +30,7 @@ from loggos.cli.node_files import INIT_PENDING, RESTORE_DONE, NodeFiles
 from loggos.cli.node_process import make_data_directory, run_node
 from loggos.cli.node_settings import MachineOptions, as_seen_locally, first_settings, validated, with_options
 from loggos.cli.ports import check_ports_free
+from loggos.cli.relocation import EXIT_MOVED
 from loggos.cli.up import ChildNode
 from loggos.client.admin_api import AdminClient
 from loggos.client.membership import join_command, with_install
@@ -42,7 +41,7 @@ from loggos.migration.import_checks import check_configuration
 from loggos.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import, pending_identity
 from loggos.node.config import NodeConfig, is_loopback, read
 from loggos.node.membership.saved_members import founder_record
-from loggos.security.profile import load_profile
+from loggos.security.profile import read_profile
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.storage import identity
 
@@ -208,9 +207,7 @@ def update_config(
 def _move_in_profile(path: Path, former: NodeConfig, config: NodeConfig) -> None:
     """Update the client profile (connection settings) at `path` after a node's addresses changed from `former` to `config`."""
     moved = {former.client_address: config.client_address, former.console_address: config.console_address}
-    profile = load_profile(path)
-    cluster = tuple(moved.get(address, address) for address in profile.cluster)
-    replace(profile, cluster=cluster, consoles=tuple(moved.get(address, address) for address in profile.consoles)).save(path)
+    read_profile(path).with_moved(moved).save(path)
 
 
 def start_member(files: NodeFiles, config: NodeConfig, start: StartOptions) -> int:
@@ -250,7 +247,9 @@ def start_founder(files: NodeFiles, config: NodeConfig, start: StartOptions) -> 
         files.write(INIT_PENDING, None)
         if not start.has_unit:
             _announce(files, config, commands, start, "The node runs until Ctrl-C. The same command starts it again.")
-            return _wait_for_exit(child)
+            if (code := _wait_for_exit(child)) == EXIT_MOVED:
+                _replace_process("node", "--config", str(files.config))
+            return code
     how_it_runs = install(files, config, start.units, starts=start.install)
     _announce(files, config, commands, start, how_it_runs)
     return ExitCode.OK
