@@ -18,7 +18,8 @@ from loggos.fleet.runner.client import RunnerClient, shut_down_runner
 from loggos.fleet.runner.containers import find_runc
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.processes import descendants, read_process
-from loggos.fleet.runner.settings import RunnerSettings
+from loggos.fleet.runner.protocol import socket_address
+from loggos.fleet.runner.settings import IDS, RunnerSettings
 
 DEADLINE_S = 60
 _ids = itertools.count(1)
@@ -62,6 +63,11 @@ def is_running(process):
     """Has this very process neither ended nor become a zombie?"""
     present = read_process(process.pid)
     return present is not None and present.started == process.started and present.resident_bytes > 0
+
+
+def runner_listens(runner):
+    with socket.socket(socket.AF_UNIX) as connection, socket_address(runner.layout.socket) as address:
+        return connection.connect_ex(address) == 0
 
 
 class Harness:
@@ -155,3 +161,12 @@ def managed_runner(directory, wrapper=(), **settings):
                 yield harness
             finally:
                 shut_down_runner(directory, grace_ms=0)
+
+
+@cache
+def may_change_users():
+    """Is this root, with all ids and the right to mount?"""
+    if os.geteuid() != 0 or not (shutil.which("unshare") and shutil.which("setpriv")):
+        return False
+    command = ["unshare", "--mount", "setpriv", f"--reuid={IDS[1]}", "true"]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0

@@ -14,7 +14,7 @@ import pytest
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.processes import send_signal
 from loggos.fleet.runner.protocol import socket_address
-from tests.fleet.runner.harness import Harness, eventually, is_running, may_hide_files, may_use_cgroups, runner_in
+from tests.fleet.runner.harness import Harness, eventually, is_running, may_hide_files, may_use_cgroups, runner_in, runner_listens
 from tests.reserved_ports import free_ports
 
 pytestmark = pytest.mark.process
@@ -207,11 +207,6 @@ def test_after_a_crash_tasks_are_dead_before_they_are_reported_lost(tmp_path, wi
         assert not any(map(is_running, processes))
         assert not runner.layout.secrets(task).exists()
         assert (runner.ended(finished).code, runner.output(finished)) == (5, "kept\n")
-
-
-def runner_listens(runner):
-    with socket.socket(socket.AF_UNIX) as connection, socket_address(runner.layout.socket) as address:
-        return connection.connect_ex(address) == 0
 
 
 def test_a_runner_ends_with_its_owner(tmp_path):

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class CodeStep:
-    """Downloads a task's archive, and leaves the rest to fleet/code/prepare.py, which runs as the runner's user."""
+    """Downloads a task's archive, and leaves the rest to fleet/code/prepare.py, which runs as the task's user."""
 
     def __init__(self, context: AgentContext, store: CodeStore, variables: Mapping[str, str] = os.environ) -> None:
         self._machine = context.machine
@@ -35,6 +35,7 @@ class CodeStep:
         archive = await self._store.fetch(spec.code.archive)
         launch = replace(
             launch,
+            archive=str(archive),
             prepare=(sys.executable, "-P", "-m", "loggos.fleet.code.prepare", str(archive), spec.code.archive),
             prepare_environment={"PYTHONPATH": self._variables.get("PYTHONPATH", "")},  # the node's, in place of the workload's
         )

@@ -35,6 +35,7 @@ class ImageStep:
         return replace(
             launch,
             bundle=bundle,
+            archive=str(archive),
             prepare=(sys.executable, "-P", "-m", "loggos.fleet.images", str(archive), bundle),
             prepare_environment={name: os.environ.get(name, "") for name in _OF_PYTHON},
             environment={name: value for name, value in launch.environment.items() if name not in dropped},

@@ -10,6 +10,7 @@ from typing import Final
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.runner.interface import Launch
+from loggos.fleet.runner.settings import PROXY_ACCOUNT, TASKS_ACCOUNT
 from loggos.fleet.table_rows import Task
 from loggos.fleet.workloads import PROXY, Kind, WorkloadSpec
 
@@ -45,6 +46,7 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
     return Launch(
         task=task.id,
         name=spec.name,
+        account=PROXY_ACCOUNT if spec.name == PROXY else TASKS_ACCOUNT,
         command=spec.command,
         cpu_milli=spec.resources.cpu_milli,
         memory_mib=spec.resources.memory_mib,

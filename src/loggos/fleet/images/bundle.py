@@ -17,7 +17,7 @@ from typing import Any, Final
 from loggos.fleet.images.archive import JSON_BYTES_MAX, ImageArchive, ImageError, host_platform
 from loggos.fleet.images.rootfs import RootFileSystem
 from loggos.fleet.runner.containers import ROOT_DIRECTORY, SETTINGS_FILE
-from loggos.fleet.runner.layout import remove_tree
+from loggos.fleet.runner.trees import remove_tree
 
 UNUSED_KEPT: Final = 4  # bundles that no container uses, for reverts and for scheduled tasks (F10)
 RECENT_S: Final = 600  # a bundle that was requested this recently may be about to start, and is kept too

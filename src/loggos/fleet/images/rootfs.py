@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from loggos.fleet.images.archive import ImageError
-from loggos.fleet.runner.layout import remove_tree
+from loggos.fleet.runner.trees import remove_tree
 
 BYTES_MAX: Final = 32 << 30  # of all layers' files; twice a large CUDA image
 ENTRIES_MAX: Final = 2_000_000  # of all layers

@@ -6,7 +6,8 @@ import json
 import os
 import sys
 
-from loggos.fleet.runner.server import RunnerExistsError, RunnerStartError, serve
+from loggos.fleet.runner.interface import RunnerStartError
+from loggos.fleet.runner.server import RunnerExistsError, serve
 from loggos.fleet.runner.settings import RunnerSettings
 
 

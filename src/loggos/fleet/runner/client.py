@@ -16,7 +16,15 @@ from typing import Any, Final, Literal
 from loggos.fleet.runner.interface import Launch, LogChunk, RunnerStatus, RunnerUnavailableError, Usage
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.protocol import VERSION, encode, known_fields, launch_to_json, socket_address, status_from_json
+from loggos.fleet.runner.protocol import (
+    ACCOUNT_FIELDS,
+    VERSION,
+    encode,
+    known_fields,
+    launch_to_json,
+    socket_address,
+    status_from_json,
+)
 from loggos.fleet.runner.settings import PORTS, RunnerSettings
 
 CALL_TIMEOUT_S: Final = 30.0  # includes the start of a runner, which first waits for the tasks of its predecessor to die
@@ -65,7 +73,9 @@ class RunnerClient:
 
     async def start(self, launch: Launch) -> None:
         """Start a task, unless the runner already knows its id."""
-        await self._call("start", launch=launch_to_json(launch))
+        values = launch_to_json(launch)
+        beside = {name: values.pop(name) for name in ACCOUNT_FIELDS if name in values}
+        await self._call("start", launch=values, **beside)
 
     async def renew(self, deadlines_ms: Mapping[int, int]) -> None:
         """Move the deadlines of exclusive tasks, by id."""

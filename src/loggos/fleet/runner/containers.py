@@ -5,12 +5,12 @@
 The keeper is the process that a shim would otherwise exec. It starts runc as the first process of a PID namespace, and the kernel
 kills runc when the keeper dies, and the whole namespace with runc. So a container obeys F6 even if its processes leave their
 group. runc sees the cgroups read-only, so the container stays in its task's cgroup and runc leaves nothing behind on the host.
-Without root, a user namespace maps the container's only user, root, to the runner's.
+The keeper of a task with an account is root of a user namespace that has the account's ids (privileges.py). A runner without
+root can map only one id, so its containers have only one user: root.
 """
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import json
@@ -21,20 +21,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from loggos.fleet.runner import kernel
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.cgroups import cgroup_mounts
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.runner.kernel import IS_LINUX, PR_SET_PDEATHSIG, checked, close_descriptors, libc, prctl
-from loggos.fleet.runner.layout import remove_tree
+from loggos.fleet.runner.kernel import IS_LINUX, PR_SET_PDEATHSIG, checked, close_descriptors, libc, mount, prctl
+from loggos.fleet.runner.trees import remove_tree
 
 SETTINGS_FILE: Final = "image.json"  # in a bundle: command, environment, directory, uid, gid and home
 ROOT_DIRECTORY: Final = "rootfs"  # in a bundle
 HELPER_PROCESSES: Final = 2  # the keeper and runc
+RUNC_LOG_BYTES_MAX: Final = 64 << 10
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-_CLONE_NEWNS: Final = 0x0002_0000
-_CLONE_NEWUSER: Final = 0x1000_0000
-_CLONE_NEWPID: Final = 0x2000_0000
 _MS_RESTRICTED: Final = 0x2 | 0x4 | 0x8  # nosuid, nodev, noexec
 _MS_REMOUNT_READ_ONLY: Final = 0x1 | 0x20 | 0x1000
 _MS_ALL_PRIVATE: Final = 0x4000 | 0x4_0000
@@ -55,11 +54,6 @@ def find_runc() -> str | None:
     """Return the path of runc, if it is installed."""
     directories = [*SYSTEM_PATH.split(":"), *os.get_exec_path()]
     return next((path for directory in directories if os.access(path := f"{directory}/runc", os.X_OK)), None)
-
-
-def _mount(source: str, target: Path | str, kind: str, flags: int, options: str = "") -> None:
-    result = libc.mount(source.encode(), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), os.fsencode(options))
-    checked(result, f"mount {target} for a container")
 
 
 def _has_files_in_tmp(root: Path) -> bool:
@@ -85,20 +79,29 @@ def _mounts(secrets: Path, is_root: bool, keeps_tmp: bool) -> list[dict[str, Any
 class Container:
     """The container of one task. `scratch` holds its changes to the image, which last for one start."""
 
-    def __init__(self, launch: Launch, scratch: Path, secrets: Path) -> None:
+    def __init__(self, launch: Launch, scratch: Path, secrets: Path, has_account: bool) -> None:
         self._launch = launch
         self._bundle = Path(launch.bundle)
         self._scratch = scratch
         self._secrets = secrets
         self._is_root = os.geteuid() == 0
+        self._is_host_root = self._is_root and not has_account
 
     def start_failure(self) -> str:
         """Return why runc could not start the command, or "" if it could."""
-        with suppress(OSError, ValueError, KeyError):
-            for entry in map(json.loads, (self._scratch / "runc.log").read_bytes().splitlines()):
+        with suppress(OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
+            for entry in map(json.loads, self._read_runc_log().splitlines()):
                 if entry["level"] == "error" and entry["msg"].startswith("runc run failed"):
                     return str(entry["msg"])
         return ""
+
+    def _read_runc_log(self) -> bytes:
+        """The task's user can put anything in the log's place, and the caller may be root."""
+        log = os.open(self._scratch / "runc.log", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            return os.read(log, RUNC_LOG_BYTES_MAX) if os.fstat(log).st_uid == self._scratch.stat().st_uid else b""
+        finally:
+            os.close(log)
 
     def run(self, variables: Mapping[str, str]) -> NoReturn:
         """Become the keeper, and exit as the container does. Raises OSError or ValueError, in the keeper or in its child."""
@@ -109,8 +112,8 @@ class Container:
         fcntl.flock(settings, fcntl.LOCK_SH)  # keeps the image in the cache
         os.utime(self._bundle)
         process = self._process(json.load(settings), variables)
-        remove_tree(self._scratch)
-        self._scratch.mkdir()
+        for leftover in self._scratch.iterdir():
+            remove_tree(leftover)
         self._enter_namespaces()
         alive_reader, alive_writer = os.pipe()
         child = os.fork()
@@ -124,6 +127,8 @@ class Container:
             self._exec_runc(runc, process)
         close_descriptors(keep=[settings.fileno(), alive_writer])
         code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        with suppress(OSError):
+            os.utime(self._bundle)
         os._exit(code if code >= 0 else 128 - code)
 
     def _process(self, image: Mapping[str, Any], variables: Mapping[str, str]) -> dict[str, Any]:
@@ -148,7 +153,7 @@ class Container:
     def _enter_namespaces(self) -> None:
         uid = os.geteuid()
         gid = os.getegid()
-        flags = _CLONE_NEWPID | (0 if self._is_root else _CLONE_NEWUSER)
+        flags = kernel.CLONE_NEWPID | (0 if self._is_root else kernel.CLONE_NEWUSER)
         action = "create the namespaces of a container"
         if self._is_root:
             checked(libc.unshare(flags), action)
@@ -167,25 +172,25 @@ class Container:
             path.mkdir()
         options = f"lowerdir={self._bundle / ROOT_DIRECTORY},upperdir={upper},workdir={work}"
         try:
-            _mount("overlay", merged, "overlay", 0, options if self._is_root else f"{options},userxattr")
+            mount("overlay", merged, "overlay", 0, options if self._is_host_root else f"{options},userxattr")
         except OSError:
             return None
         return merged
 
     def _exec_runc(self, runc: str, process: dict[str, Any]) -> NoReturn:
         os.umask(0o022)
-        checked(libc.unshare(_CLONE_NEWNS), "create the mounts of a container")  # the keeper still needs the host's /proc
-        _mount("none", "/", "", _MS_ALL_PRIVATE)
-        _mount("proc", "/proc", "proc", _MS_RESTRICTED)
+        checked(libc.unshare(kernel.CLONE_NEWNS), "create the mounts of a container")  # the keeper still needs the host's /proc
+        mount("none", "/", "", _MS_ALL_PRIVATE)
+        mount("proc", "/proc", "proc", _MS_RESTRICTED)
         for _, _, point in cgroup_mounts():
             if os.path.isdir(point):  # runc cannot reach one that is covered, or is in another user's directory, either
-                _mount("none", point, "", _MS_REMOUNT_READ_ONLY | _MS_RESTRICTED)
+                mount("none", point, "", _MS_REMOUNT_READ_ONLY | _MS_RESTRICTED)
         overlay = self._writable_root()
         configuration = {
             "ociVersion": "1.0.2",
             "process": process,
             "root": {"path": str(overlay or self._bundle / ROOT_DIRECTORY), "readonly": overlay is None},
-            "mounts": _mounts(self._secrets, self._is_root, keeps_tmp=overlay is not None and _has_files_in_tmp(overlay)),
+            "mounts": _mounts(self._secrets, self._is_host_root, keeps_tmp=overlay is not None and _has_files_in_tmp(overlay)),
             "linux": {
                 "namespaces": [{"type": kind} for kind in ("pid", "ipc", "uts", "mount")],
                 "maskedPaths": _MASKED,

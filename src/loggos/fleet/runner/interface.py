@@ -7,12 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Literal, Protocol
+from typing import Final, Literal, Protocol
 
 from loggos.base.errors import LoggosError
+from loggos.fleet.runner.settings import TASKS_ACCOUNT
 
 Phase = Literal["preparing", "running", "backoff", "stopping", "ended"]
 Ending = Literal["exited", "stopped", "out_of_memory", "not_started", "lease_expired", "timed_out", "lost"]
+
+ARCHIVE_DAMAGED: Final = 65  # the exit code of a `prepare` whose archive is damaged, and which may not remove it
+
+
+class RunnerStartError(LoggosError):
+    """A runner cannot take over its directory."""
 
 
 class RunnerUnavailableError(LoggosError):
@@ -42,6 +49,8 @@ class Launch:
     warning_ms: int = 0  # how long before the deadline it gets SIGTERM
     bundle: str = ""  # an unpacked OCI image, which `prepare` may create; the command runs in a container of it
     prepare_environment: Mapping[str, str] = field(default_factory=dict, repr=False)  # added for `prepare` only
+    account: str = TASKS_ACCOUNT  # whose ids and cache it has, if the runner has a node user
+    archive: str = ""  # the argument of `prepare` that is a file in `Layout.downloads`
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,9 +6,12 @@ import ctypes
 import fcntl
 import os
 import signal
+import socket
+import struct
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 IS_LINUX: Final = sys.platform == "linux"
@@ -18,6 +21,9 @@ PR_SET_PDEATHSIG: Final = 1
 PR_SET_NAME: Final = 15
 PR_SET_CHILD_SUBREAPER: Final = 36
 PR_SET_NO_NEW_PRIVS: Final = 38
+CLONE_NEWNS: Final = 0x0002_0000
+CLONE_NEWUSER: Final = 0x1000_0000
+CLONE_NEWPID: Final = 0x2000_0000
 _F_SETSIG: Final = 10
 _TIMER_ABSTIME: Final = 1
 
@@ -38,12 +44,23 @@ def checked(result: int, action: str) -> int:
     return result
 
 
-def prctl(option: int, value: int | bytes) -> None:
+def prctl(option: int, value: int | bytes, detail: int = 0) -> None:
     """Set an attribute of this process, on Linux."""
     if IS_LINUX:
         zero = ctypes.c_ulong(0)
         argument = value if isinstance(value, bytes) else ctypes.c_ulong(value)
-        checked(libc.prctl(option, argument, zero, zero, zero), f"set process attribute {option}")
+        checked(libc.prctl(option, argument, ctypes.c_ulong(detail), zero, zero), f"set process attribute {option}")
+
+
+def mount(source: Path | str, target: Path | str, kind: str, flags: int, options: str = "") -> None:
+    """Call mount(2), on Linux."""
+    result = libc.mount(os.fsencode(source), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), os.fsencode(options))
+    checked(result, f"mount {target} for a task")
+
+
+def peer_uid(connection: socket.socket) -> int:
+    """Return the user at the other end of a Unix socket, on Linux."""
+    return int(struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[1])
 
 
 def signal_pipe(*numbers: signal.Signals) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import stat
 from contextlib import suppress
 from dataclasses import dataclass
@@ -42,8 +41,18 @@ class Layout:
 
     @property
     def cache(self) -> Path:
-        """Where `prepare` commands keep what they build."""
+        """Where `prepare` commands keep what they build. A task that has an account sees the account's cache here."""
         return self.root / "cache"
+
+    @property
+    def accounts(self) -> Path:
+        """One cache for each account."""
+        return self.root / "accounts"
+
+    @property
+    def account_table(self) -> Path:
+        """The first id of each account, as a JSON object."""
+        return self.root / "accounts.json"
 
     @property
     def tasks(self) -> Path:
@@ -81,21 +90,3 @@ class Layout:
             self.downloads.mkdir(mode=0o700)
             if self.is_shared():
                 self.downloads.chmod(0o2770)
-
-
-def remove_tree(top: Path) -> None:
-    """Remove a file or a tree as far as possible, including read-only directories. Symbolic links are not followed."""
-    pending = [str(top)]
-    directories = []
-    while pending:
-        path = pending.pop()
-        with suppress(OSError):
-            if stat.S_ISDIR(os.lstat(path).st_mode):
-                directories.append(path)
-                os.chmod(path, 0o700)
-                pending += [os.path.join(path, name) for name in os.listdir(path)]
-            else:
-                os.unlink(path)
-    for path in reversed(directories):
-        with suppress(OSError):
-            os.rmdir(path)

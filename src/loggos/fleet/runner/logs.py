@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from loggos.fleet.runner.interface import LogChunk
-from loggos.fleet.runner.layout import Layout, remove_tree
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.trees import remove_tree
 
 STREAMS: Final = ("stdout", "stderr")
 SEGMENT_BYTES: Final = 2 << 20

@@ -6,17 +6,20 @@ import os
 import signal
 import warnings  # noqa: F401 (os.execvpe imports it at its first call)
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
-from loggos.fleet.runner import landlock
+from loggos.fleet.runner import landlock, privileges
+from loggos.fleet.runner.accounts import Account
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.containers import SYSTEM_PATH, Container
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.kernel import DeadMansSwitch, fork_with_signals_blocked
-from loggos.fleet.runner.layout import Layout, remove_tree
+from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import yield_to_node
+from loggos.fleet.runner.trees import remove_tree
 
 DETAIL_BYTES_MAX: Final = 400  # of the reason for a failed start, which is stored on the log
 _SCRATCH: Final = ("secrets", "work", "tmp", "container")
@@ -31,14 +34,20 @@ def explain(error: OSError | ValueError) -> str:
 
 def remove_scratch(layout: Layout, task: int) -> None:
     """Remove a task's secrets, and the files that it has written in its own directories."""
-    for name in _SCRATCH:
+    for name in (*_SCRATCH, *privileges.USER_DATABASES):
         remove_tree(layout.task(task) / name)
 
 
 class Sandbox:
-    """Starts the processes of one task. They write to the descriptors `outputs`, and cannot read the `hidden` paths."""
+    """Starts the processes of one task. They write to the descriptors `outputs`, and cannot read the `hidden` paths.
 
-    def __init__(self, launch: Launch, port: int, layout: Layout, hidden: Sequence[Path], outputs: Sequence[int]) -> None:
+    With an `account` the caller is root, and the paths that a launch names are used only after `_leave_root`.
+    """
+
+    def __init__(
+        self, launch: Launch, port: int, layout: Layout, hidden: Sequence[Path], outputs: Sequence[int], account: Account | None
+    ) -> None:
+        self._account = account
         self._launch = launch
         self._layout = layout
         self._hidden = hidden
@@ -46,17 +55,42 @@ class Sandbox:
         self._home = layout.task(launch.task)
         self._secrets = layout.secrets(launch.task)
         self._variables = {**launch.environment, "LOGGOS_SECRETS": str(self._secrets), **({"PORT": str(port)} if port else {})}
-        self.container = Container(launch, self._home / "container", self._secrets) if launch.bundle else None
+        self._archive = layout.downloads / os.path.basename(launch.archive)
+        self.container = (
+            Container(launch, self._home / "container", self._secrets, account is not None) if launch.bundle else None
+        )
 
     def create(self) -> None:
         """Create the task's directories and secrets. Raises OSError or ValueError."""
-        for path in (self._secrets, self._home / "work", self._home / "tmp"):
-            path.mkdir(mode=0o700)
+        for name in _SCRATCH:
+            (self._home / name).mkdir(mode=0o700)
         for name, content in self._launch.files.items():
             if "/" in name:
                 raise ValueError(f"{name!r} is not a file name")
             with open(os.open(self._secrets / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400), "wb") as file:
                 file.write(content)
+        if self._account is not None:
+            self._give_to(self._account)
+
+    def _give_to(self, account: Account) -> None:
+        privileges.write_user_databases(account, self._home)
+        for path in (*self._secrets.iterdir(), *(self._home / name for name in _SCRATCH)):
+            os.chown(path, account.id, account.id)
+        for pipe in self._outputs:
+            os.fchown(pipe, account.id, account.id)  # or the task could not open /dev/stdout
+        os.chown(self._home, 0, account.id)
+        self._home.chmod(0o710)  # last, because the account's other tasks can change what they can reach
+
+    def keep_image(self) -> None:
+        """Keep the task's image in the cache while no container locks it. In an account's cache, only the keeper does that."""
+        if self._launch.bundle and self._account is None:
+            with suppress(OSError):  # the next start reports it
+                os.utime(self._launch.bundle)
+
+    def discard_archive(self) -> None:
+        """Remove the task's archive, so that the agent downloads it again."""
+        with suppress(OSError):
+            self._archive.unlink()
 
     def spawn(self, is_preparing: bool, cgroup: Cgroup | None, switch: DeadMansSwitch, failures: int) -> int:
         """Fork `prepare` or the command in a session of its own, and return its pid.
@@ -85,17 +119,33 @@ class Sandbox:
         yield_to_node()
         if cgroup is not None:
             cgroup.enter()
+        command = self._launch.prepare if is_preparing else expand(self._launch.command, self._variables)
+        if self._account is not None:
+            command = self._leave_root(self._account, command, is_preparing)
         if self.container is not None and not is_preparing:
             self.container.run(self._variables)
         work = self._home / "work"
         os.chdir(work if is_preparing else self._launch.directory or work)
         landlock.hide(self._hidden, visible=[self._layout.root])
-        command = self._launch.prepare if is_preparing else expand(self._launch.command, self._variables)
         if not command:
             raise ValueError("the command is empty")
         defaults = {"PATH": SYSTEM_PATH, "HOME": str(work), "TMPDIR": str(self._home / "tmp"), "LANG": "C.UTF-8"}
+        if self._account is not None:
+            defaults |= dict.fromkeys(("USER", "LOGNAME"), self._account.user)
         extra = self._launch.prepare_environment if is_preparing else {}
         try:
             os.execvpe(command[0], list(command), {**defaults, **self._variables, **extra})
         except OSError as error:
             raise OSError(error.errno, f"cannot run {command[0]!r}: {error.strerror}") from None
+
+    def _leave_root(self, account: Account, command: Sequence[str], is_preparing: bool) -> Sequence[str]:
+        """Take the account's identity, and return `command` with a name for its archive that the account can open."""
+        privileges.enter_own_mounts(account, self._layout, self._home)
+        if is_preparing and self._launch.archive:
+            lent = privileges.lend_download(self._archive)
+            command = [lent if word == self._launch.archive else word for word in command]
+        if self.container is None:
+            privileges.become_user(account)
+        else:
+            privileges.become_namespace_root(account)  # also to unpack the image, whose files have many owners
+        return command

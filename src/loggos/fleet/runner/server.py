@@ -15,14 +15,22 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from loggos.base.errors import LoggosError
-from loggos.fleet.runner import kernel
+from loggos.fleet.runner import kernel, ownership
 from loggos.fleet.runner.cgroups import Cgroup, claim_cgroup
+from loggos.fleet.runner.interface import RunnerStartError
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.logs import read_log
+from loggos.fleet.runner.logs import STREAMS, read_log
 from loggos.fleet.runner.processes import Process, open_pidfd, read_process
-from loggos.fleet.runner.protocol import MESSAGE_BYTES_MAX, VERSION, Message, encode, socket_address, take_messages
+from loggos.fleet.runner.protocol import (
+    ACCOUNT_FIELDS,
+    MESSAGE_BYTES_MAX,
+    VERSION,
+    Message,
+    encode,
+    socket_address,
+    take_messages,
+)
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import KILL_AGAIN_MS
 from loggos.fleet.runner.shutdown import Shutdown
@@ -37,10 +45,6 @@ ATTACHED_MS: Final = 5_000  # an agent that has not asked for the status for thi
 RECOVERY_MS: Final = 20_000  # for the processes of an earlier runner to die
 UNUSED_MS: Final = 5_000  # without a task or a call, until a runner that was started on demand exits
 OWNER_POLL_MS: Final = 1_000  # where the system has no pidfd
-
-
-class RunnerStartError(LoggosError):
-    """A runner cannot take over its directory."""
 
 
 class RunnerExistsError(RunnerStartError):
@@ -76,7 +80,7 @@ def _clear_predecessor(layout: Layout, cgroup: Cgroup | None, shims_lock: int) -
         time.sleep(KILL_AGAIN_MS / 1000)
 
 
-def _listen(layout: Layout) -> socket.socket:
+def _listen(layout: Layout, node_uid: int | None) -> socket.socket:
     layout.socket.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     previous = os.umask(0o117 if layout.is_shared() else 0o177)  # using the socket is running code as this user (F11)
@@ -85,6 +89,8 @@ def _listen(layout: Layout) -> socket.socket:
             listener.bind(address)
     finally:
         os.umask(previous)
+    if node_uid is not None:
+        os.chown(layout.socket, node_uid, 0)
     listener.listen(CONNECTIONS_MAX)
     listener.setblocking(False)
     return listener
@@ -93,20 +99,25 @@ def _listen(layout: Layout) -> socket.socket:
 def serve(settings: RunnerSettings) -> None:
     """Run a runner until it is shut down. Raises RunnerStartError or OSError."""
     layout = Layout(Path(settings.directory).resolve())
-    layout.create()
+    if settings.node_uid is None:
+        layout.create()
+    else:
+        ownership.check_location(Path(settings.directory))
     os.chdir("/")
-    if not _try_lock(os.open(layout.lock, os.O_RDWR | os.O_CREAT, 0o600)):
+    if not _try_lock(os.open(layout.lock, os.O_NOFOLLOW | os.O_RDWR | os.O_CREAT, 0o600)):
         raise RunnerExistsError(f"another runner uses {layout.root}: stop it first, or choose another directory")
     kernel.prctl(kernel.PR_SET_NAME, b"loggos-runner")
     kernel.prctl(kernel.PR_SET_CHILD_SUBREAPER, 1)
     identity = layout.lock.stat()
     claim = partial(claim_cgroup, f"loggos-{identity.st_dev:x}-{identity.st_ino:x}")
-    shims_lock = os.open(layout.shims_lock, os.O_RDWR | os.O_CREAT, 0o600)
+    shims_lock = os.open(layout.shims_lock, os.O_NOFOLLOW | os.O_RDWR | os.O_CREAT, 0o600)
     cgroup = claim() if settings.may_use_cgroups else None
     try:
         _clear_predecessor(layout, cgroup, shims_lock)
         if cgroup is not None and not all(path.exists() for path in cgroup.directories.values()):
             cgroup = claim()  # the last shim of the earlier runner has removed it
+        if settings.node_uid is not None:
+            ownership.take_over(layout, settings.node_uid)
         selector = selectors.DefaultSelector()
         Server(settings, layout, Supervisor(settings, layout, cgroup, selector, shims_lock), selector).run()
     finally:
@@ -132,7 +143,7 @@ class Server:
         self._ping_at_ms = 0
         self._shutdown = Shutdown(supervisor, self._notifier)
         self._signals = kernel.signal_pipe(signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-        self._listener = _listen(layout)
+        self._listener = _listen(layout, settings.node_uid)
         selector.register(self._signals, selectors.EVENT_READ, self._on_signals)
         selector.register(self._listener, selectors.EVENT_READ, self._accept)
         self._exits_when_unused = settings.is_detached and not settings.owner_pid
@@ -210,6 +221,10 @@ class Server:
         except OSError:
             time.sleep(KILL_AGAIN_MS / 1000)  # out of descriptors, probably; the listener stays readable
             return
+        if self._settings.node_uid is not None and kernel.peer_uid(connection) not in (0, self._settings.node_uid):
+            with connection, suppress(OSError):
+                connection.send(encode({"error": "it serves only root and the node's user"}), socket.MSG_DONTWAIT)
+            return
         if len(self._calls) >= CONNECTIONS_MAX:
             self._close(next(iter(self._calls.values())))
         connection.setblocking(False)
@@ -254,7 +269,7 @@ class Server:
             case "start" if self._supervisor.is_stopping:
                 return {"error": "it is shutting down"}
             case "start":
-                self._supervisor.start(request["launch"])
+                self._supervisor.start(request["launch"] | {name: request[name] for name in ACCOUNT_FIELDS if name in request})
             case "renew":
                 for task, deadline_ms in request["deadlines_ms"]:
                     self._supervisor.renew(int(task), int(deadline_ms))
@@ -264,6 +279,8 @@ class Server:
                 self._supervisor.forget(int(request["task"]))
             case "usage":
                 result = [asdict(usage) for usage in self._supervisor.usage()]
+            case "read_log" if request["stream"] not in STREAMS:
+                raise ValueError
             case "read_log":
                 directory = self._layout.output(int(request["task"]))
                 chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))

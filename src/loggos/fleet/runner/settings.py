@@ -31,6 +31,8 @@ class RunnerSettings:
     may_use_cgroups: bool = True
     is_detached: bool = False  # started on demand: it forks first, and without an owner it exits when nothing uses it
     handover_ms: int = HANDOVER_MS
+    node_uid: int | None = None  # if set, the runner is root, serves this user, and runs tasks as their accounts
+    ids: tuple[int, int] = IDS  # the first and the last that accounts are given
 
     def command(self) -> list[str]:
         """Return the command line of the runner."""

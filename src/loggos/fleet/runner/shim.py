@@ -23,9 +23,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from loggos.fleet.runner import kernel
+from loggos.fleet.runner.accounts import Account
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.containers import HELPER_PROCESSES
-from loggos.fleet.runner.interface import Ending, LastExit, Launch, TaskStatus
+from loggos.fleet.runner.interface import ARCHIVE_DAMAGED, Ending, LastExit, Launch, TaskStatus
 from loggos.fleet.runner.kernel import DeadMansSwitch, KillTimer, now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import POLL_MS, Limiter, measure
@@ -74,7 +75,14 @@ class Shim:
     """Supervises one task. It is created in the forked process, whose only other descriptor of note is `control`."""
 
     def __init__(
-        self, launch: Launch, port: int, control: socket.socket, layout: Layout, cgroup: Cgroup | None, hidden: Sequence[Path]
+        self,
+        launch: Launch,
+        port: int,
+        control: socket.socket,
+        layout: Layout,
+        cgroup: Cgroup | None,
+        hidden: Sequence[Path],
+        account: Account | None,
     ) -> None:
         self._launch = launch
         self._control = control
@@ -96,7 +104,7 @@ class Shim:
         pipes = [os.pipe() for _ in STREAMS]
         directory = layout.output(launch.task)
         self._logs = {reader: LogWriter(directory, stream) for (reader, _), stream in zip(pipes, STREAMS, strict=True)}
-        self._sandbox = Sandbox(launch, port, layout, hidden, [writer for _, writer in pipes])
+        self._sandbox = Sandbox(launch, port, layout, hidden, [writer for _, writer in pipes], account)
 
     def run(self) -> None:
         """Return once the task has ended and that has been reported."""
@@ -369,6 +377,8 @@ class Shim:
         for reader in self._logs:
             self._copy_output(reader)
         self._count_oom_kills()
+        if run.is_preparing and run.code == ARCHIVE_DAMAGED:
+            self._sandbox.discard_archive()
         if run.is_preparing and run.code == 0 and self._verdict is None:
             self._start_first()
         else:
@@ -403,9 +413,7 @@ class Shim:
             return
         if now_ms() - self._started_ms >= STABLE_MS:
             self._short_runs = 0
-        if self._launch.bundle:
-            with suppress(OSError):  # the next start reports it
-                os.utime(self._launch.bundle)  # keeps the image in the cache while no container locks it
+        self._sandbox.keep_image()
         self._after(backoff_ms(self._short_runs), self._restart)
         self._short_runs += 1
         self._report(phase="backoff", pid=0, exit=replace(last, wall_ms=time.time_ns() // 1_000_000))

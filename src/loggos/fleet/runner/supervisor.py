@@ -20,10 +20,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
+from loggos.fleet.runner.accounts import Account, Accounts
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.interface import Ending, LastExit, Launch, RunnerStatus, TaskStatus, Usage
 from loggos.fleet.runner.kernel import close_descriptors, fork_with_signals_blocked, now_ms
-from loggos.fleet.runner.layout import Layout, remove_tree
+from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import measure
 from loggos.fleet.runner.logs import LogBudget
 from loggos.fleet.runner.ports import PortPool
@@ -32,6 +33,7 @@ from loggos.fleet.runner.protocol import Message, encode, launch_from_json, stat
 from loggos.fleet.runner.sandbox import explain, remove_scratch
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
+from loggos.fleet.runner.trees import remove_tree
 
 _STATUS_FILE: Final = "status.json"
 
@@ -43,6 +45,7 @@ class _Task:
     control: socket.socket | None = None
     received: bytearray = field(default_factory=bytearray)
     cgroup: Cgroup | None = None
+    account: Account | None = None
     deadline_ms: int = 0
     stop_ms: int = 0
     cpu_ms: int = 0
@@ -59,6 +62,7 @@ class Supervisor:
         self._layout = layout
         self._cgroup = cgroup
         self._hidden = [Path(path).resolve() for path in settings.hidden]
+        self._accounts = None if settings.node_uid is None else Accounts(layout, settings.ids, settings.node_uid)
         self._selector = selector
         self._shims_lock = shims_lock
         self._ports = PortPool(range(settings.ports[0], settings.ports[1] + 1))
@@ -117,7 +121,8 @@ class Supervisor:
         try:
             self._layout.task(number).mkdir(mode=0o700, exist_ok=True)
             self._logs.open(number)
-            launch = launch_from_json(values)
+            launch = launch_from_json(values | {"task": number})
+            task.account = self._accounts.get(launch.account) if self._accounts else None
             if launch.port is not None:
                 task.status = replace(task.status, port=self._ports.reserve(launch.port))
             self._fork_shim(task, launch)
@@ -220,7 +225,7 @@ class Supervisor:
             os.setsid()
             close_descriptors(keep=[control.fileno(), self._shims_lock])
             runner = os.getppid()
-            Shim(launch, task.status.port, control, self._layout, task.cgroup, self._hidden).run()
+            Shim(launch, task.status.port, control, self._layout, task.cgroup, self._hidden, task.account).run()
             if task.cgroup is not None and self._cgroup is not None:
                 task.cgroup.destroy()
                 if os.getppid() != runner:

@@ -1,0 +1,228 @@
+"""A runner with a node user: it is root with few capabilities, and its tasks run as their accounts."""
+
+import hashlib
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from loggos.fleet.runner.processes import send_signal
+from loggos.fleet.runner.settings import BLOCK_IDS, IDS, INSTALLED_USERS, RunnerSettings
+from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
+from tests.fleet.runner import open_paths
+from tests.fleet.runner.harness import (
+    Harness,
+    eventually,
+    is_running,
+    managed_runner,
+    may_change_users,
+    may_run_containers,
+    runner_in,
+    runner_listens,
+)
+
+pytestmark = [pytest.mark.process, pytest.mark.skipif(not may_change_users(), reason="cannot run processes as other users")]
+
+NODE = 60_900
+TASKS = INSTALLED_USERS["loggos-tasks"]
+CAPABILITIES = "-all,+chown,+dac_override,+fowner,+kill,+setuid,+setgid,+net_bind_service,+sys_admin,+sys_ptrace"
+PYTHON = {"PYTHONPATH": os.environ.get("PYTHONPATH", "")}
+ASK_STATUS = """
+import asyncio, sys
+from loggos.fleet.runner.client import RunnerClient
+asyncio.run(RunnerClient(sys.argv[1], may_start=False).status())
+"""
+
+
+def reachable(folder):
+    folder.chmod(0o755)
+    return [sys.executable, open_paths.__file__, str(folder)]
+
+
+def launcher_in(folder, **settings):
+    wrapper = [*reachable(folder), "unshare", "--net", "setpriv", "--no-new-privs", f"--bounding-set={CAPABILITIES}"]
+    return managed_runner(folder / "runner", wrapper, node_uid=NODE, **settings)
+
+
+@pytest.fixture(scope="module")
+def launcher(tmp_path_factory):
+    with launcher_in(tmp_path_factory.mktemp("launcher")) as harness:
+        yield harness
+
+
+def output_of(runner, command, **fields):
+    task = runner.start(command, **fields)
+    last = runner.ended(task)
+    assert (last.ending, last.code) == ("exited", 0), (last, runner.output(task, "stderr"))
+    return runner.output(task).splitlines()
+
+
+def run_as(uid, runner, *command):
+    wrapper = [*reachable(runner.layout.root.parent), "setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
+    return subprocess.run([*wrapper, *command], capture_output=True, text=True, check=False)
+
+
+def test_a_task_and_its_preparation_are_an_ordinary_user_who_may_use_port_80(launcher):
+    script = """if True:
+        import getpass, grp, os, pathlib, pwd, socket
+        socket.create_server(("", 80))
+        pathlib.Path.home().joinpath("file").touch()
+        print(*{*os.getresuid(), *os.getresgid(), *os.getgroups()})
+        print(*{getpass.getuser(), pwd.getpwuid(os.getuid()).pw_name, grp.getgrgid(os.getgid()).gr_name}, flush=True)
+        os.system("grep CapPrm /proc/self/status > /dev/stdout")
+    """
+    command = (sys.executable, "-c", script)
+    assert output_of(launcher, command, prepare=command) == [str(TASKS), "loggos-tasks", "CapPrm:\t0000000000000400"] * 2
+
+
+def test_only_root_and_the_node_reach_the_socket(launcher):
+    command = (sys.executable, "-c", ASK_STATUS, str(launcher.layout.root))
+    assert run_as(NODE, launcher, *command).stderr == ""
+    task = launcher.start(command, environment=PYTHON)
+    launcher.ended(task)
+    assert "Permission denied" in launcher.output(task, "stderr")
+    launcher.layout.socket.chmod(0o666)
+    try:
+        assert "cannot use the runner" in run_as(TASKS, launcher, *command).stderr
+    finally:
+        launcher.layout.socket.chmod(0o600)
+
+
+def test_accounts_cannot_read_or_change_each_other_s_files(launcher):
+    layout = launcher.layout
+    script = f"umask 0; chmod 777 . $TMPDIR; echo up | tee f $TMPDIR/f /dev/shm/shop {layout.cache}/f; exec sleep 600"
+    shop = launcher.start(script, account="shop", files={"key": b"secret"})
+    launcher.lines(shop)
+    pid = launcher.running(shop).pid
+    (layout.downloads / "code.tar").write_text("code")
+    own = [layout.secrets(shop) / "key", layout.task(shop) / "work/f", layout.task(shop) / "tmp/f", layout.cache / "f"]
+    own += [Path(f"/proc/{pid}/environ")]
+    closed = [layout.output(shop) / "stdout.0", layout.accounts / "shop/f", layout.downloads / "code.tar", layout.account_table]
+    eventually(closed[1].exists)
+    paths = " ".join(map(str, [*own, *closed, "/dev/shm/shop"]))
+    probe = f"for path in {paths}; do if cat $path >&2 || [ -w $path ]; then echo $path; fi; done; ! kill -0 {pid} || echo kill"
+    assert output_of(launcher, probe, account="shop") == [*map(str, own), "kill"]
+    assert output_of(launcher, probe, account="blog") == []
+    assert run_as(NODE, launcher, "sh", "-c", probe).stdout.split() == [str(layout.downloads / "code.tar")]
+    assert output_of(launcher, f"for each in {layout.root} {layout.root}/* ..; do [ ! -w $each ] || echo $each; done") == [
+        str(layout.cache)
+    ]
+
+
+def test_a_task_s_links_and_deep_directories_are_removed_without_following_them(launcher, tmp_path):
+    (tmp_path / "kept").touch()
+    script = f"import os\nfor _ in range(3000): os.mkdir('dir'); os.chdir('dir')\nos.symlink({str(tmp_path)!r}, 'link')"
+    task = launcher.start([sys.executable, "-c", script])
+    assert launcher.ended(task).code == 0
+    assert (os.listdir(launcher.layout.task(task)), os.listdir(tmp_path)) == (["status.json"], ["kept"])
+
+
+def test_a_download_is_lent_to_the_preparation_and_removed_if_it_is_damaged(launcher):
+    archive = write_archive(launcher.layout.downloads / "app.tar", {"app.txt": b"unpacked\n"})
+    prepare = (sys.executable, "-m", "loggos.fleet.code.prepare", str(archive), hashlib.sha256(archive.read_bytes()).hexdigest())
+    fields = {"archive": str(archive), "prepare": prepare, "prepare_environment": PYTHON}
+    assert output_of(launcher, "cat app.txt", **fields) == ["unpacked"]
+    archive.write_text("damaged")
+    assert "has been removed" in launcher.ended(launcher.start("true", **fields)).detail
+    archive.symlink_to(launcher.layout.account_table)
+    assert "Not a regular file" in launcher.ended(launcher.start("true", **fields)).detail
+
+
+def test_the_kernel_ends_the_lease_of_another_user_s_task(launcher):
+    task, processes, shim, process = launcher.start_leased("echo up; exec sleep 600")
+    try:
+        send_signal(process, signal.SIGSTOP)
+        send_signal(shim, signal.SIGSTOP)
+        eventually(lambda: not any(map(is_running, processes)))
+    finally:
+        send_signal(process, signal.SIGCONT)
+    assert launcher.ended(task).ending == "lease_expired"
+
+
+@pytest.mark.skipif(not may_run_containers(), reason="cannot run containers with runc")
+@pytest.mark.parametrize(
+    ("user", "script"),
+    [
+        ("root", "busybox mkdir /data; busybox chown shop /data; busybox su shop -s /bin/sh -c 'id -u > /data/id'; cat /data/id"),
+        ("shop", "id -u"),
+    ],
+)
+def test_a_container_has_its_account_s_block_of_users(launcher, user, script):
+    archive = str(write_archive(launcher.layout.downloads / f"{user}.tar", oci_members([busybox_layer()], User=user)))
+    bundle = str(launcher.layout.cache / "images" / user)
+    prepare = (sys.executable, "-m", "loggos.fleet.images", archive, bundle)
+    fields = {"archive": archive, "bundle": bundle, "prepare": prepare, "prepare_environment": PYTHON, "files": {"key": b"key\n"}}
+    task = launcher.start(f"{script}; cat /proc/self/uid_map $LOGGOS_SECRETS/key > /dev/stdout", restarts=True, **fields)
+    launcher.wait(task, lambda status: status.restarts and status.phase == "backoff")
+    launcher.call("stop", task)
+    expected = ["1234", "0", str(TASKS), str(BLOCK_IDS), "key"] * 2
+    assert launcher.output(task).split()[:10] == expected, launcher.output(task, "stderr")
+    assert {path.lstat().st_uid - TASKS for path in (launcher.layout.accounts / "tasks").rglob("*")} <= {0, 1234}
+    assert "executable file not found" in launcher.ended(launcher.start(["python"], **fields)).detail
+
+
+def test_an_account_keeps_its_ids_and_its_cache(tmp_path):
+    ids = (IDS[0], IDS[0] + 4 * BLOCK_IDS - 1)
+    with launcher_in(tmp_path, ids=ids) as runner:
+        script = f"id -u >> {runner.layout.cache}/ids; cat {runner.layout.cache}/ids"
+        shop = output_of(runner, script, account="shop")
+    with launcher_in(tmp_path, ids=ids) as runner:
+        assert output_of(runner, script, account="blog") == [str(int(shop[0]) + BLOCK_IDS)]
+        assert output_of(runner, script, account="shop") == shop * 2
+        assert "widen the runner's --ids" in runner.ended(runner.start("true", account="fifth")).detail
+        assert "not the name of an account" in runner.ended(runner.start("true", account="../logs")).detail
+
+
+def test_the_directory_of_an_unprivileged_runner_is_taken_over_with_its_logs(tmp_path):
+    with runner_in(tmp_path / "runner") as old:
+        task = old.start("echo kept; exit 5")
+        old.ended(task)
+    layout = old.layout
+    outside = tmp_path / "outside"
+    outside.write_text("private")
+    (layout.output(task) / "stderr.0").symlink_to(outside)
+    (layout.output(task) / "stdout.5").hardlink_to(outside)
+    (layout.logs / "0").symlink_to(tmp_path)
+    layout.account_table.write_text('{"tasks": 1}')
+    for path in (layout.root, *layout.root.rglob("*")):
+        os.lchown(path, 65_534, 65_534)
+    with launcher_in(tmp_path) as runner:
+        assert (runner.ended(task).code, runner.output(task), runner.output(task, "stderr")) == (5, "kept\n", "")
+        assert output_of(runner, "id -u") == [str(TASKS)]
+        assert [path for path in tmp_path.rglob("*") if path.lstat().st_uid == 65_534] == [outside]
+
+
+@pytest.mark.parametrize(
+    ("uid", "mode", "error"),
+    [
+        (NODE, 0o755, "other than root can change"),
+        (0, 0o777, "can change"),
+        (0, 0o700, "cannot enter"),
+        (0, 0o755, "not a runner's"),
+    ],
+)
+def test_an_unsuitable_directory_is_refused(tmp_path, uid, mode, error):
+    (tmp_path / "parent/runner/photos").mkdir(parents=True)
+    os.chown(tmp_path / "parent", uid, 0)
+    (tmp_path / "parent").chmod(mode)
+    command = RunnerSettings(str(tmp_path / "parent/runner"), node_uid=NODE).command()
+    done = subprocess.run([*reachable(tmp_path), *command], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, error in done.stderr) == (1, True), done.stderr
+
+
+def test_the_command_hides_paths_that_it_cannot_read_or_find(tmp_path):
+    (tmp_path / "closed").mkdir(mode=0o700)
+    (tmp_path / "runner").mkdir()
+    os.chown(tmp_path / "runner", NODE, NODE)
+    hidden = [f"--hide={tmp_path / name}" for name in ("closed", "closed/inner", "missing")]
+    command = [sys.executable, "-m", "loggos", "runner", f"--directory={tmp_path / 'runner'}", *hidden]
+    with subprocess.Popen([*reachable(tmp_path), "setpriv", f"--reuid={NODE}", *command]) as process:
+        try:
+            runner = Harness(tmp_path / "runner", may_start=False)
+            eventually(lambda: runner_listens(runner) or process.poll())
+            assert output_of(runner, "id -u") == [str(NODE)]
+        finally:
+            process.send_signal(signal.SIGINT)
