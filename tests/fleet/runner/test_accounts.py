@@ -226,3 +226,14 @@ def test_the_command_hides_paths_that_it_cannot_read_or_find(tmp_path):
             assert output_of(runner, "id -u") == [str(NODE)]
         finally:
             process.send_signal(signal.SIGINT)
+
+
+def test_a_running_task_s_secret_is_replaced_without_following_a_link(launcher, tmp_path):
+    script = f"cd $LOGGOS_SECRETS; ln -s {tmp_path}/target key; echo up; until cat key; do sleep 0.05; done; stat -c %u:%a key"
+    task = launcher.start(script)
+    launcher.lines(task)
+    launcher.running(task)
+    assert launcher.call("put_file", task, "key", b"next\n")
+    launcher.ended(task)
+    assert (launcher.lines(task), os.listdir(tmp_path)) == (["up", "next", f"{TASKS}:400"], [])
+    assert not launcher.call("put_file", task, "key", b"late")

@@ -119,3 +119,8 @@ def test_an_image_counts_as_recently_used_between_two_starts(runner, tmp_path):
     assert os.stat(fields["bundle"]).st_mtime > 1
     runner.call("stop", task)
     runner.ended(task)
+
+
+def test_a_disk_limit_covers_a_container_s_tmp(runner, image):
+    task = runner.start("head -c 9000000 /dev/zero > /tmp/file && sleep 600", disk_mib=8, **image)
+    assert "disk limit" in runner.ended(task).detail, runner.output(task, "stderr")

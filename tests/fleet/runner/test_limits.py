@@ -72,3 +72,16 @@ def test_polling_kills_a_task_with_too_many_processes(polling):
     task = polling.start("for i in 1 2 3 4 5 6 7 8 9; do sleep 600 & done; wait", processes_max=5)
     assert polling.ended(task).detail == "it had more than 5 processes and threads"
     assert polling.call("status").limits == "polling"
+
+
+def test_a_disk_limit_ends_a_task_and_frees_its_space(runner):
+    write = "head -c 5000000 /dev/zero"
+    within = runner.start(f"{write} > a; ln a b; dd of=sparse bs=1 seek=1000000000; ln -s /usr c; exec sleep 600", disk_mib=8)
+    scripts = [f"{write} > a; {write} > $TMPDIR/b", "seq 20000 | xargs touch"]
+    if sys.platform == "linux":
+        scripts.append(f"exec > $TMPDIR/deleted; rm $TMPDIR/deleted; {write}; {write}")
+    for task in [runner.start(f"{script}; exec sleep 600", disk_mib=8, restarts=True) for script in scripts]:
+        last = runner.ended(task)
+        assert (last.ending, last.code, last.detail) == ("exited", -signal.SIGKILL, "it exceeded its disk limit of 8 MiB")
+        assert [path.name for path in runner.layout.task(task).iterdir()] == ["status.json"]
+    runner.running(within)

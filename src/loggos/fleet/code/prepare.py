@@ -13,18 +13,25 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import IO
+from typing import IO, Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import LOCK_NAME, WHEELS_NAME, digest_of, require_free_space, unpack
+from loggos.fleet.runner.interface import ARCHIVE_DAMAGED
+
+_DAMAGED: Final = "the node's copy of the code was changed after it was submitted, and has been removed"
 
 
 def prepare(archive: str, sha256: str, *environment: str) -> None:
     """Unpack an archive into the working directory, and build its environment if it has one. Raises InputError or OSError."""
     with open(archive, "rb") as file:
         if digest_of(file) != sha256:  # F11
-            Path(archive).unlink(missing_ok=True)
-            raise InputError("the node's copy of the code was changed after it was submitted, and has been removed")
+            try:
+                Path(archive).unlink(missing_ok=True)
+            except PermissionError:  # It belongs to the node's user, so the runner removes it.
+                _log(_DAMAGED)
+                sys.exit(ARCHIVE_DAMAGED)
+            raise InputError(_DAMAGED)
         require_free_space(Path.cwd(), os.fstat(file.fileno()).st_size)
         unpack(file, Path.cwd(), lambda name: name.parts[:1] != (WHEELS_NAME,))
         if environment:

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
+import signal
 import socket
 import subprocess
-from base64 import b64decode
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from base64 import b64decode, b64encode
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from loggos.fleet.runner.interface import Launch, LogChunk, RunnerStatus, RunnerUnavailableError, Usage
-from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.kernel import IS_LINUX, now_ms, peer_of
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.processes import read_process, send_signal
 from loggos.fleet.runner.protocol import (
-    ACCOUNT_FIELDS,
+    OPTIONAL_FIELDS,
+    UNKNOWN_CALL,
     VERSION,
     encode,
     known_fields,
@@ -25,7 +29,10 @@ from loggos.fleet.runner.protocol import (
     socket_address,
     status_from_json,
 )
-from loggos.fleet.runner.settings import PORTS, RunnerSettings
+from loggos.fleet.runner.settings import HANG_MS, PORTS, RunnerSettings
+from loggos.lib.hangs import HangDetector
+
+logger = logging.getLogger(__name__)
 
 CALL_TIMEOUT_S: Final = 30.0  # includes the start of a runner, which first waits for the tasks of its predecessor to die
 CONNECT_AGAIN_S: Final = 0.02  # while a runner starts
@@ -41,7 +48,8 @@ StrPath = str | os.PathLike[str]
 class RunnerClient:
     """The `Runner` in a directory. Each call has a connection of its own, so calls may overlap and may be cancelled.
 
-    With `may_start`, a call that finds no runner starts a detached one. The other arguments are its `RunnerSettings`.
+    With `may_start`, a call that finds no runner starts a detached one, and a runner that hangs is killed. The other
+    arguments are its `RunnerSettings`.
     """
 
     def __init__(
@@ -53,13 +61,18 @@ class RunnerClient:
         ports: tuple[int, int] = PORTS,
         may_start: bool = True,
         may_use_cgroups: bool = True,
+        hang_ms: int = HANG_MS,
     ) -> None:
         self.layout = Layout(Path(directory).resolve())
         paths = tuple(os.path.abspath(path) for path in hidden)
-        settings = RunnerSettings(str(self.layout.root), paths, ports, owner_pid, may_use_cgroups, is_detached=True)
+        settings = RunnerSettings(
+            str(self.layout.root), paths, ports, owner_pid, may_use_cgroups, is_detached=True, hang_ms=hang_ms
+        )
         self._command = settings.command()
         self._may_start = may_start
         self._starting = asyncio.Lock()
+        self._hang_s = hang_ms / 1000
+        self._detector = HangDetector(0, self._hang_s)  # shared by all calls, because a hang may outlast one
 
     def now_ms(self) -> int:
         """Return the time on the clock of deadlines."""
@@ -74,12 +87,21 @@ class RunnerClient:
     async def start(self, launch: Launch) -> None:
         """Start a task, unless the runner already knows its id."""
         values = launch_to_json(launch)
-        beside = {name: values.pop(name) for name in ACCOUNT_FIELDS if name in values}
+        beside = {name: values.pop(name) for name in OPTIONAL_FIELDS if name in values}
         await self._call("start", launch=values, **beside)
 
     async def renew(self, deadlines_ms: Mapping[int, int]) -> None:
         """Move the deadlines of exclusive tasks, by id."""
         await self._call("renew", deadlines_ms=list(deadlines_ms.items()))
+
+    async def put_file(self, task: int, name: str, data: bytes) -> bool:
+        """Atomically write a file in a task's $LOGGOS_SECRETS. Return False if the task has ended, or the runner is too old."""
+        try:
+            return bool(await self._call("put_file", task=task, name=name, data=b64encode(data).decode()))
+        except RunnerUnavailableError as error:
+            if UNKNOWN_CALL in str(error):
+                return False
+            raise
 
     async def stop(self, task: int) -> None:
         """Send SIGTERM to a task, and SIGKILL after its `stop_ms`."""
@@ -108,7 +130,7 @@ class RunnerClient:
         received = bytearray()
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S + wait_s):
-                with await self._connect() as connection:
+                with await self._connect() as connection, self._killing_if_hung(connection, wait_s):
                     await loop.sock_sendall(connection, encode({"protocol": VERSION, "call": call, **arguments}))
                     while not received.endswith(b"\n"):
                         if not (data := await loop.sock_recv(connection, 1 << 16)):
@@ -122,6 +144,30 @@ class RunnerClient:
         if "error" in answer:
             raise self._unavailable(answer["error"])
         return answer["result"]
+
+    @contextmanager
+    def _killing_if_hung(self, connection: socket.socket, wait_s: float) -> Iterator[None]:
+        """Check the runner while a call's answer is overdue. Its death fails the call, and the next one starts a runner."""
+        loop = asyncio.get_running_loop()
+
+        def check() -> None:
+            nonlocal timer
+            if not (self._may_start and IS_LINUX and (process := read_process(peer_of(connection)[0]))):
+                return
+            if self._detector.pid != process.pid:
+                self._detector = HangDetector(process.pid, self._hang_s)
+            if self._detector.is_hung():
+                logger.warning("the runner hangs, and is killed with its tasks", {"pid": process.pid})
+                send_signal(process, signal.SIGKILL)
+            else:
+                timer = loop.call_later(self._detector.interval_s, check)
+
+        timer = loop.call_later(wait_s + self._detector.interval_s, check)
+        try:
+            yield
+            self._detector.reset()
+        finally:
+            timer.cancel()
 
     def _unavailable(self, reason: str) -> RunnerUnavailableError:
         return RunnerUnavailableError(f"cannot use the runner in {self.layout.root}: {reason}")

@@ -49,6 +49,8 @@ _HOST_FILES: Final = ("/etc/hosts", "/etc/resolv.conf")
 _MASKED: Final = ["/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/scsi", "/proc/timer_list", "/sys/firmware"]
 _READ_ONLY: Final = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
 
+_Mount = tuple[str, str, str, list[str]]  # destination, type, source and options
+
 
 def find_runc() -> str | None:
     """Return the path of runc, if it is installed."""
@@ -61,7 +63,7 @@ def _has_files_in_tmp(root: Path) -> bool:
     return not directory.is_symlink() and directory.is_dir() and bool(os.listdir(directory))
 
 
-def _mounts(secrets: Path, is_root: bool, keeps_tmp: bool) -> list[dict[str, Any]]:
+def _mounts(secrets: Path, is_root: bool, tmp: list[_Mount]) -> list[dict[str, Any]]:
     restricted = ["nosuid", "nodev", "noexec"]
     bound = ["bind", "ro", *restricted]  # in a user namespace, a mount that lacks a restriction of its source is refused
     rows = [
@@ -69,7 +71,7 @@ def _mounts(secrets: Path, is_root: bool, keeps_tmp: bool) -> list[dict[str, Any
         ("/dev", "tmpfs", "tmpfs", ["nosuid", "mode=755", "size=1m"]),
         ("/dev/pts", "devpts", "devpts", ["nosuid", "noexec", "newinstance", "ptmxmode=0666"]),
         ("/dev/shm", "tmpfs", "shm", [*restricted, "mode=1777"]),
-        *([] if keeps_tmp else [("/tmp", "tmpfs", "tmpfs", ["nosuid", "nodev", "mode=1777"])]),
+        *tmp,
         *([("/sys", "sysfs", "sysfs", [*restricted, "ro"])] if is_root else []),  # only the network's owner may mount it
         *((path, "bind", path, bound) for path in (*_HOST_FILES, str(secrets)) if os.path.exists(path)),
     ]
@@ -177,6 +179,17 @@ class Container:
             return None
         return merged
 
+    def _tmp_mounts(self, overlay: Path | None) -> list[_Mount]:
+        """Return the mount of /tmp, unless that would hide files. It is in memory, unless a disk limit bounds it."""
+        if overlay is not None and _has_files_in_tmp(overlay):
+            return []
+        if not self._launch.disk_mib:
+            return [("/tmp", "tmpfs", "tmpfs", ["nosuid", "nodev", "mode=1777"])]
+        directory = self._scratch / "tmp"
+        directory.mkdir()
+        directory.chmod(0o1777)
+        return [("/tmp", "bind", str(directory), ["bind"])]
+
     def _exec_runc(self, runc: str, process: dict[str, Any]) -> NoReturn:
         os.umask(0o022)
         checked(libc.unshare(kernel.CLONE_NEWNS), "create the mounts of a container")  # the keeper still needs the host's /proc
@@ -190,7 +203,7 @@ class Container:
             "ociVersion": "1.0.2",
             "process": process,
             "root": {"path": str(overlay or self._bundle / ROOT_DIRECTORY), "readonly": overlay is None},
-            "mounts": _mounts(self._secrets, self._is_host_root, keeps_tmp=overlay is not None and _has_files_in_tmp(overlay)),
+            "mounts": _mounts(self._secrets, self._is_host_root, self._tmp_mounts(overlay)),
             "linux": {
                 "namespaces": [{"type": kind} for kind in ("pid", "ipc", "uts", "mount")],
                 "maskedPaths": _MASKED,

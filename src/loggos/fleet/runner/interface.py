@@ -15,6 +15,7 @@ from loggos.fleet.runner.settings import TASKS_ACCOUNT
 Phase = Literal["preparing", "running", "backoff", "stopping", "ended"]
 Ending = Literal["exited", "stopped", "out_of_memory", "not_started", "lease_expired", "timed_out", "lost"]
 
+DISK_LIMIT_EXCEEDED: Final = "it exceeded its disk limit"  # begins the detail of a task that was killed for it
 ARCHIVE_DAMAGED: Final = 65  # the exit code of a `prepare` whose archive is damaged, and which may not remove it
 
 
@@ -51,6 +52,8 @@ class Launch:
     prepare_environment: Mapping[str, str] = field(default_factory=dict, repr=False)  # added for `prepare` only
     account: str = TASKS_ACCOUNT  # whose ids and cache it has, if the runner has a node user
     archive: str = ""  # the argument of `prepare` that is a file in `Layout.downloads`
+    disk_mib: int = 0  # the most that its own directories may hold, or 0 for no limit
+    watchdog_ms: int = 0  # if set, the command sends heartbeats (lib/hangs.py), and is killed after this long without one
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +87,7 @@ class RunnerStatus:
     limits: str  # "cgroup v2", "cgroup v1" or "polling"
     tasks: tuple[TaskStatus, ...]
     is_stopping: bool = False  # it refuses starts, and exits once its tasks have ended (shutdown.py)
+    cgroups: str = ""  # the runner's /proc/self/cgroup, if it is known
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +126,10 @@ class Runner(Protocol):
 
     async def renew(self, deadlines_ms: Mapping[int, int]) -> None:
         """Move the deadlines of exclusive tasks, by id. A task that has been warned or killed stays so."""
+        ...
+
+    async def put_file(self, task: int, name: str, data: bytes) -> bool:
+        """Atomically write a file in a task's $LOGGOS_SECRETS. Return False if the task has ended, or the runner is too old."""
         ...
 
     async def stop(self, task: int) -> None:

@@ -58,9 +58,10 @@ def mount(source: Path | str, target: Path | str, kind: str, flags: int, options
     checked(result, f"mount {target} for a task")
 
 
-def peer_uid(connection: socket.socket) -> int:
-    """Return the user at the other end of a Unix socket, on Linux."""
-    return int(struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[1])
+def peer_of(connection: socket.socket) -> tuple[int, int]:
+    """Return the pid and the user at the other end of a Unix socket, on Linux."""
+    pid, uid, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    return pid, uid
 
 
 def signal_pipe(*numbers: signal.Signals) -> int:

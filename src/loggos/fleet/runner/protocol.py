@@ -23,8 +23,9 @@ VERSION: Final = 1
 MESSAGE_BYTES_MAX: Final = 16 << 20  # a launch with its secrets, or the status of tens of thousands of tasks
 SOCKET_PATH_BYTES_MAX: Final = 103  # sun_path has 108 bytes on Linux and 104 on macOS, including a NUL
 
-# These fields of a launch matter only to a runner with a node user. They are sent beside it, where older runners ignore them.
-ACCOUNT_FIELDS: Final = ("account", "archive")
+# An older runner can do without these fields of a launch. They are sent beside the launch, where it ignores them.
+OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms")
+UNKNOWN_CALL: Final = "it does not know the call"  # begins that error in every release
 
 Message = dict[str, Any]
 

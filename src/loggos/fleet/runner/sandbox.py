@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import warnings  # noqa: F401 (os.execvpe imports it at its first call)
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
@@ -20,8 +20,10 @@ from loggos.fleet.runner.kernel import DeadMansSwitch, fork_with_signals_blocked
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import yield_to_node
 from loggos.fleet.runner.trees import remove_tree
+from loggos.lib.hangs import HeartbeatPipe
 
 DETAIL_BYTES_MAX: Final = 400  # of the reason for a failed start, which is stored on the log
+_PARTIAL_SECRET: Final = "secret.partial"
 _SCRATCH: Final = ("secrets", "work", "tmp", "container")
 
 
@@ -32,10 +34,26 @@ def explain(error: OSError | ValueError) -> str:
     return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
 
 
-def remove_scratch(layout: Layout, task: int) -> None:
+def remove_scratch(layout: Layout, task: int, on_progress: Callable[[], None] = lambda: None) -> None:
     """Remove a task's secrets, and the files that it has written in its own directories."""
-    for name in (*_SCRATCH, *privileges.USER_DATABASES):
-        remove_tree(layout.task(task) / name)
+    for name in (*_SCRATCH, _PARTIAL_SECRET, *privileges.USER_DATABASES):
+        remove_tree(layout.task(task) / name, on_progress)
+
+
+def put_secret(layout: Layout, task: int, name: str, content: bytes) -> None:
+    """Create or replace one of a task's secrets. It is written outside the task's reach, and a rename follows no link."""
+    if "/" in name:
+        raise ValueError(f"{name!r} is not a file name")
+    owner = layout.secrets(task).stat()
+    partial = layout.task(task) / _PARTIAL_SECRET
+    try:
+        with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400), "wb") as file:
+            file.write(content)
+        if os.geteuid() == 0:
+            os.chown(partial, owner.st_uid, owner.st_gid)
+        partial.rename(layout.secrets(task) / name)
+    finally:
+        partial.unlink(missing_ok=True)
 
 
 class Sandbox:
@@ -55,6 +73,7 @@ class Sandbox:
         self._home = layout.task(launch.task)
         self._secrets = layout.secrets(launch.task)
         self._variables = {**launch.environment, "LOGGOS_SECRETS": str(self._secrets), **({"PORT": str(port)} if port else {})}
+        self.heartbeats = HeartbeatPipe(launch.watchdog_ms / 1000) if launch.watchdog_ms else None
         self._archive = layout.downloads / os.path.basename(launch.archive)
         self.container = (
             Container(launch, self._home / "container", self._secrets, account is not None) if launch.bundle else None
@@ -65,10 +84,7 @@ class Sandbox:
         for name in _SCRATCH:
             (self._home / name).mkdir(mode=0o700)
         for name, content in self._launch.files.items():
-            if "/" in name:
-                raise ValueError(f"{name!r} is not a file name")
-            with open(os.open(self._secrets / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400), "wb") as file:
-                file.write(content)
+            put_secret(self._layout, self._launch.task, name, content)
         if self._account is not None:
             self._give_to(self._account)
 
@@ -132,6 +148,9 @@ class Sandbox:
         defaults = {"PATH": SYSTEM_PATH, "HOME": str(work), "TMPDIR": str(self._home / "tmp"), "LANG": "C.UTF-8"}
         if self._account is not None:
             defaults |= dict.fromkeys(("USER", "LOGNAME"), self._account.user)
+        if self.heartbeats is not None and not is_preparing:
+            os.set_inheritable(self.heartbeats.writer, True)
+            defaults |= self.heartbeats.variables
         extra = self._launch.prepare_environment if is_preparing else {}
         try:
             os.execvpe(command[0], list(command), {**defaults, **self._variables, **extra})

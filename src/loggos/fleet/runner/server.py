@@ -8,7 +8,7 @@ import selectors
 import signal
 import socket
 import time
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
@@ -23,8 +23,9 @@ from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.logs import STREAMS, read_log
 from loggos.fleet.runner.processes import Process, open_pidfd, read_process
 from loggos.fleet.runner.protocol import (
-    ACCOUNT_FIELDS,
     MESSAGE_BYTES_MAX,
+    OPTIONAL_FIELDS,
+    UNKNOWN_CALL,
     VERSION,
     Message,
     encode,
@@ -163,6 +164,7 @@ class Server:
                 key.data()
             if self._supervisor.is_clearing:
                 self._supervisor.collect()
+            self._supervisor.check_shims()
             if (owner := self._polled_owner) and getattr(read_process(owner.pid), "started", None) != owner.started:
                 self._shutdown.hurry(ABANDONED_MS)
             for connection, (version, due_ms) in list(self._waiting.items()):
@@ -186,6 +188,8 @@ class Server:
             delays_ms.append(self._ping_at_ms - now_ms())
         if self._supervisor.is_clearing or self._supervisor.is_stopping:
             delays_ms.append(KILL_AGAIN_MS)
+        if not self._supervisor.is_idle:
+            delays_ms.append(self._supervisor.check_at_ms - now_ms())
         if self._polled_owner:
             delays_ms.append(OWNER_POLL_MS)
         return max(min(delays_ms), 0) / 1000 if delays_ms else None
@@ -221,7 +225,7 @@ class Server:
         except OSError:
             time.sleep(KILL_AGAIN_MS / 1000)  # out of descriptors, probably; the listener stays readable
             return
-        if self._settings.node_uid is not None and kernel.peer_uid(connection) not in (0, self._settings.node_uid):
+        if self._settings.node_uid is not None and kernel.peer_of(connection)[1] not in (0, self._settings.node_uid):
             with connection, suppress(OSError):
                 connection.send(encode({"error": "it serves only root and the node's user"}), socket.MSG_DONTWAIT)
             return
@@ -269,10 +273,12 @@ class Server:
             case "start" if self._supervisor.is_stopping:
                 return {"error": "it is shutting down"}
             case "start":
-                self._supervisor.start(request["launch"] | {name: request[name] for name in ACCOUNT_FIELDS if name in request})
+                self._supervisor.start(request["launch"] | {name: request[name] for name in OPTIONAL_FIELDS if name in request})
             case "renew":
                 for task, deadline_ms in request["deadlines_ms"]:
                     self._supervisor.renew(int(task), int(deadline_ms))
+            case "put_file":
+                result = self._supervisor.put_file(int(request["task"]), request["name"], b64decode(request["data"]))
             case "stop":
                 self._supervisor.stop(int(request["task"]))
             case "forget":
@@ -286,7 +292,7 @@ class Server:
                 chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))
                 result = asdict(chunk) | {"data": b64encode(chunk.data).decode()}
             case unknown:
-                return {"error": f"it does not know the call {unknown!r}: drain the node and restart its runner"}
+                return {"error": f"{UNKNOWN_CALL} {unknown!r}: drain the node and restart its runner"}
         return {"result": result}
 
     def _answer(self, call: _Call, answer: Message) -> None:

@@ -9,6 +9,7 @@ from typing import Final
 
 PORTS: Final = (12_000, 19_999)  # test clusters start at 20,000, and Linux's ephemeral range at 32,768
 HANDOVER_MS: Final = 30_000  # from SIGTERM until the runner stops the tasks that its agent has not
+HANG_MS: Final = 20_000  # of silence, as lib/hangs.py counts it, after which a runner, a shim or the proxy is killed
 
 BLOCK_IDS: Final = 1 << 16  # the user and group ids of one account; images use ids up to 65,534
 # 1,024 blocks, within the range for containers in systemd's UIDS-GIDS.md, and above what useradd puts into /etc/subuid.
@@ -31,6 +32,7 @@ class RunnerSettings:
     may_use_cgroups: bool = True
     is_detached: bool = False  # started on demand: it forks first, and without an owner it exits when nothing uses it
     handover_ms: int = HANDOVER_MS
+    hang_ms: int = HANG_MS
     node_uid: int | None = None  # if set, the runner is root, serves this user, and runs tasks as their accounts
     ids: tuple[int, int] = IDS  # the first and the last that accounts are given
 

@@ -1,8 +1,8 @@
 """The shim: a fork of the runner that supervises one task, from its `prepare` command until its last process is gone.
 
 It is a subreaper, so every process of the task stays its descendant, and the task has ended once it has no child (F7). It copies
-the task's output to its log, restarts the command, and enforces the run time and the lease. The runner sends it `{"stop": ...}`
-and `{"deadline_ms": ...}`, and receives each change of the task's status. If the runner dies, the shim kills the task.
+the task's output to its log, restarts the command, and enforces the run time and the lease. The runner sends it the messages
+`stop`, `deadline_ms` and `ping`, and receives each change of the task's status. If the runner dies, the shim kills the task.
 
 The lease does not depend on any process running (F6): at the deadline a kernel timer kills a shim that has not yet killed its
 task, and the shim's death kills the task's process group.
@@ -26,7 +26,8 @@ from loggos.fleet.runner import kernel
 from loggos.fleet.runner.accounts import Account
 from loggos.fleet.runner.cgroups import Cgroup
 from loggos.fleet.runner.containers import HELPER_PROCESSES
-from loggos.fleet.runner.interface import ARCHIVE_DAMAGED, Ending, LastExit, Launch, TaskStatus
+from loggos.fleet.runner.disk_usage import delays_until_full
+from loggos.fleet.runner.interface import ARCHIVE_DAMAGED, DISK_LIMIT_EXCEEDED, Ending, LastExit, Launch, TaskStatus
 from loggos.fleet.runner.kernel import DeadMansSwitch, KillTimer, now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import POLL_MS, Limiter, measure
@@ -34,6 +35,7 @@ from loggos.fleet.runner.logs import STREAMS, LogWriter, read_log
 from loggos.fleet.runner.processes import descendants, reap, send_signal
 from loggos.fleet.runner.protocol import Message, encode, status_to_json, take_messages
 from loggos.fleet.runner.sandbox import DETAIL_BYTES_MAX, Sandbox, explain, remove_scratch
+from loggos.lib.hangs import CHECKS
 
 BACKOFF_MS_MIN: Final = 200
 BACKOFF_MS_MAX: Final = 30_000
@@ -69,6 +71,7 @@ class _Run:
     failure: str = ""
     code: int | None = None  # once the first process has exited
     is_terminating: bool = False
+    has_hung: bool = False
 
 
 class Shim:
@@ -101,6 +104,7 @@ class Shim:
         self._last_oom_ms = -OOM_BLAME_MS
         self._last_shortage_ms = 0
         self._output_paid_ms = 0  # when the output so far would have been written at the permitted rate
+        self._disk_delays_ms = delays_until_full(layout.task(launch.task), launch.disk_mib << 20)
         pipes = [os.pipe() for _ in STREAMS]
         directory = layout.output(launch.task)
         self._logs = {reader: LogWriter(directory, stream) for (reader, _), stream in zip(pipes, STREAMS, strict=True)}
@@ -169,6 +173,13 @@ class Shim:
         with suppress(OSError):  # the runner has died, which `_on_control` notices
             self._control.sendall(encode(message))
 
+    def _notify(self, event: str) -> None:
+        """Send an event that may be lost, without waiting for a runner that hangs."""
+        writable = select.poll()  # select(2) rejects the descriptors from 1,024, which a runner with many tasks has
+        writable.register(self._control, select.POLLOUT)
+        if writable.poll(0):
+            self._send({event: True})
+
     def _report(self, **changes: Any) -> None:
         self._status = replace(self._status, **changes)
         self._send({"status": status_to_json(self._status)})
@@ -183,7 +194,9 @@ class Shim:
             self._end("lost", "the runner died", grace_ms=0)
         self._received += data
         for message in take_messages(self._received):
-            if "stop" in message:
+            if "ping" in message:
+                self._notify("alive")
+            elif "stop" in message:
                 self._end(message["stop"], message["detail"], min(message["grace_ms"], self._launch.stop_ms))
             elif now_ms() < self._timers.get(self._warn, 0) < message["deadline_ms"] - self._launch.warning_ms:
                 self._set_deadline(message["deadline_ms"])
@@ -205,10 +218,7 @@ class Shim:
         except BlockingIOError:
             return 0
         if self._logs[reader].write(data):
-            writable = select.poll()  # select(2) rejects the descriptors from 1,024, which a runner with many tasks has
-            writable.register(self._control, select.POLLOUT)
-            if writable.poll(0):  # never wait for a runner that hangs
-                self._send({"rotated": True})
+            self._notify("rotated")
         return len(data)
 
     def _on_output(self, reader: int) -> None:
@@ -264,10 +274,27 @@ class Shim:
         else:
             self._after(POLL_MS, self._poll_limits)
 
+    def _check_disk(self) -> None:
+        if delay_ms := next(self._disk_delays_ms, 0):
+            self._after(delay_ms, self._check_disk)
+        else:  # also a service ends for good, since only that removes its files
+            self._end("exited", f"{DISK_LIMIT_EXCEEDED} of {self._launch.disk_mib:,} MiB", grace_ms=0)
+
+    def _check_heartbeats(self) -> None:
+        if self._run is None or self._run.is_terminating or self._sandbox.heartbeats is None:
+            return
+        if self._sandbox.heartbeats.is_hung():
+            self._run.has_hung = True
+            self._kill()
+        else:
+            self._after(self._launch.watchdog_ms // CHECKS + 1, self._check_heartbeats)
+
     # Starting
 
     def _start_first(self) -> None:
         self._timers.pop(self._on_slow_prepare, None)
+        if self._launch.disk_mib:
+            self._check_disk()
         if self._launch.run_ms:
             self._after(self._launch.run_ms, self._on_timeout)
         self._spawn(is_preparing=False)
@@ -292,6 +319,9 @@ class Shim:
             os.close(writer)
         self._run = _Run(pid, is_preparing, switch, reader)
         self._watch(reader, partial(self._on_exec, self._run))
+        if self._sandbox.heartbeats is not None and not is_preparing:
+            self._sandbox.heartbeats.watch(pid)
+            self._check_heartbeats()
 
     def _on_exec(self, run: _Run) -> None:
         """Learn whether the child has reached its program, in which case it has closed the pipe without writing."""
@@ -401,6 +431,8 @@ class Shim:
             errors = read_log(self._layout.output(self._launch.task), "stderr", -DETAIL_BYTES_MAX, DETAIL_BYTES_MAX).data
             last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
             detail = f"its preparation failed with exit code {code}" + (f": {last_line}" if last_line else "")
+        elif run.has_hung:
+            detail = f"it hung for {self._launch.watchdog_ms / 1000:g} s"
         elif self._limiter.has_too_many_processes:
             detail = f"it had more than {self._launch.processes_max} processes and threads"
         return LastExit(ending, code, detail)
@@ -424,5 +456,5 @@ class Shim:
         self._handlers.clear()
         with suppress(OSError):
             self._send({"cpu_ms": measure(os.getpid(), self._cgroup)[0]})
-        remove_scratch(self._layout, self._launch.task)
+        remove_scratch(self._layout, self._launch.task, partial(self._notify, "alive"))
         self._report(phase="ended", pid=0, exit=replace(last, wall_ms=time.time_ns() // 1_000_000))

@@ -30,10 +30,11 @@ from loggos.fleet.runner.logs import LogBudget
 from loggos.fleet.runner.ports import PortPool
 from loggos.fleet.runner.processes import descendants, reap, send_signal
 from loggos.fleet.runner.protocol import Message, encode, launch_from_json, status_from_json, status_to_json, take_messages
-from loggos.fleet.runner.sandbox import explain, remove_scratch
+from loggos.fleet.runner.sandbox import explain, put_secret, remove_scratch
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.runner.shim import LEASE_EXPIRED, Shim
 from loggos.fleet.runner.trees import remove_tree
+from loggos.lib.hangs import CHECKS, HangDetector
 
 _STATUS_FILE: Final = "status.json"
 
@@ -50,6 +51,8 @@ class _Task:
     stop_ms: int = 0
     cpu_ms: int = 0
     is_stopped: bool = False
+    detector: HangDetector | None = None  # of its shim
+    has_hung: bool = False
     final: TaskStatus | None = None  # the shim's last report, which is published once the shim has exited
 
 
@@ -71,6 +74,11 @@ class Supervisor:
         self._live: dict[int, _Task] = {}  # those that have not ended
         self.version = time.time_ns() // 1000
         self.is_stopping = False
+        self.check_at_ms = 0  # when `check_shims` is due
+        self._hang_ms = settings.hang_ms
+        self._own_cgroups = ""
+        with suppress(OSError):
+            self._own_cgroups = Path("/proc/self/cgroup").read_text("utf-8", "replace")
         for name in os.listdir(layout.tasks):
             if name.isdecimal():
                 self._recover(int(name))
@@ -98,7 +106,8 @@ class Supervisor:
     def status(self) -> RunnerStatus:
         """Return all tasks that have not been forgotten."""
         mode = "polling" if self._cgroup is None else self._cgroup.mode
-        return RunnerStatus(self.version, mode, tuple(task.status for task in self._tasks.values()), self.is_stopping)
+        tasks = tuple(task.status for task in self._tasks.values())
+        return RunnerStatus(self.version, mode, tasks, self.is_stopping, self._own_cgroups)
 
     def usage(self) -> list[Usage]:
         """Return what each task uses. CPU time never decreases, although polling can miss a process that is just exiting."""
@@ -138,6 +147,16 @@ class Supervisor:
             task.deadline_ms = deadline_ms
             self._send(task, {"deadline_ms": deadline_ms})
 
+    def put_file(self, number: int, name: str, data: bytes) -> bool:
+        """Write one of a task's secrets, and return False if the task has ended. Raises OSError or ValueError."""
+        task = self._live.get(number)
+        if task is None or task.final is not None:
+            return False
+        if task.status.phase == "preparing":  # its shim may still be writing the secrets of the launch
+            raise OSError(f"task {number} has not started yet")
+        put_secret(self._layout, number, name, data)
+        return True
+
     def stop(self, number: int) -> None:
         """Stop a task, or record an unknown one as ended."""
         if number not in self._tasks:
@@ -155,6 +174,17 @@ class Supervisor:
         """Stop all tasks within `grace_ms`. They count as lost, since the cluster did not ask for it."""
         for task in self._live.values():
             self._send(task, {"stop": "lost", "detail": "the runner was shut down", "grace_ms": grace_ms})
+
+    def check_shims(self) -> None:
+        """If that is due, ask every shim for a sign of life, and kill those that hang. The cluster replaces their tasks."""
+        if now_ms() < self.check_at_ms:
+            return
+        self.check_at_ms = now_ms() + self._hang_ms // CHECKS
+        for task in self._live.values():
+            if task.shim and task.detector is not None and task.detector.is_hung():
+                task.has_hung = True
+                os.kill(task.shim, signal.SIGKILL)
+            self._send(task, {"ping": True})
 
     def kill_shims(self) -> None:
         """Kill the shims that are left. Their pids are certain, because they have not been waited for."""
@@ -192,7 +222,7 @@ class Supervisor:
                 if 0 < task.deadline_ms <= now_ms():
                     self._end(task, "lease_expired", LEASE_EXPIRED)
                 else:
-                    self._end(task, "lost", "its shim died")
+                    self._end(task, "lost", "its shim hung, and was killed" if task.has_hung else "its shim died")
 
     def _add(self, number: int) -> _Task:
         task = self._tasks[number] = self._live[number] = _Task(TaskStatus(number, "preparing"))
@@ -217,6 +247,7 @@ class Supervisor:
             task.shim = fork_with_signals_blocked()
             if task.shim == 0:
                 self._become_shim(task, launch, theirs)
+        task.detector = HangDetector(task.shim, self._hang_ms / 1000)
 
     def _become_shim(self, task: _Task, launch: Launch, control: socket.socket) -> NoReturn:
         try:
@@ -252,8 +283,12 @@ class Supervisor:
             data = b""
         if not data:
             self._disconnect(task)
+        elif task.detector is not None:
+            task.detector.reset()
         task.received += data
         for message in take_messages(task.received):
+            if "alive" in message:
+                continue
             if "cpu_ms" in message:
                 task.cpu_ms = max(task.cpu_ms, message["cpu_ms"])
             elif "rotated" in message:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+PROGRESS_FILES: Final = 1_000  # are removed between two reports of progress
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -65,8 +66,10 @@ def _unlock(directory: int, name: str, status: os.stat_result) -> None:
         os.chmod(name, stat.S_IRWXU, dir_fd=directory)
 
 
-def remove_tree(top: Path) -> None:
+def remove_tree(top: Path, on_progress: Callable[[], None] = lambda: None) -> None:
     """Remove a file or a tree as far as possible, including read-only directories. Symbolic links are not followed."""
-    for directory, name, status in walk(top, unlocks=True):
+    for count, (directory, name, status) in enumerate(walk(top, unlocks=True), 1):
+        if count % PROGRESS_FILES == 0:
+            on_progress()
         with suppress(OSError):
             (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=directory)

@@ -1,0 +1,60 @@
+"""Measures the disk space of a task, a few files at a time, so that its shim stays responsive.
+
+Quotas would be exact, but they need root and a file system that was set up for them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from loggos.fleet.runner.processes import descendants
+from loggos.fleet.runner.trees import walk
+
+ROUND_MS: Final = 1_000  # between two measurements
+STEP_FILES: Final = 500  # are looked at in one go
+STEP_MS: Final = 50  # between two steps, which bounds the CPU time that a task with many files costs
+SMALL_BLOCKS: Final = 128  # of 512 bytes; smaller files are not remembered, which bounds the shim's memory
+FILE_BYTES_MIN: Final = 512  # what an empty file counts for, since inodes run out too
+
+
+def delays_until_full(directory: Path, bytes_max: int) -> Iterator[int]:
+    """Measure the calling shim's task over and over. Yield the milliseconds until the next step; end once it is too large."""
+    while True:
+        yield ROUND_MS
+        total = 0
+        for count, size in enumerate(_sizes(directory), 1):
+            total += size
+            if total > bytes_max:
+                return
+            if count % STEP_FILES == 0:
+                yield STEP_MS
+
+
+def _sizes(directory: Path) -> Iterator[int]:
+    """Yield the space of each file, including deleted ones that are still open. One that was already counted yields 0."""
+    device = None
+    seen = set()  # a file may have several names, or be moved or deleted during the measurement
+    for _, _, status in walk(directory):
+        yield 0 if status.st_ino in seen else max(status.st_blocks * 512, FILE_BYTES_MIN)
+        device = status.st_dev
+        if status.st_blocks > SMALL_BLOCKS or status.st_nlink > 1:
+            seen.add(status.st_ino)
+    for link in _open_files():
+        size = 0
+        with suppress(OSError):
+            if os.readlink(link).endswith(" (deleted)"):
+                status = link.stat()
+                if status.st_dev == device and status.st_ino not in seen:
+                    seen.add(status.st_ino)
+                    size = status.st_blocks * 512
+        yield size
+
+
+def _open_files() -> Iterator[Path]:
+    for process in descendants(os.getpid()):
+        with suppress(OSError):
+            yield from Path(f"/proc/{process.pid}/fd").iterdir()
