@@ -109,9 +109,11 @@ class HeartbeatPipe:
             self._detector.reset()
 
     def close(self) -> None:
-        """Close the pipe."""
-        os.close(self._reader)
-        os.close(self.writer)
+        """Close the pipe, unless it is closed."""
+        if self.writer >= 0:
+            os.close(self._reader)
+            os.close(self.writer)
+            self.writer = -1
 
 
 def heartbeat_descriptor(environment: MutableMapping[str, str]) -> int | None:
