@@ -107,9 +107,8 @@ def test_accounts_cannot_read_or_change_each_other_s_files(launcher):
     assert output_of(launcher, probe, account="shop") == [*map(str, own), "kill"]
     assert output_of(launcher, probe, account="blog") == []
     assert run_as(NODE, launcher, "sh", "-c", probe).stdout.split() == [str(layout.downloads / "code.tar")]
-    assert output_of(launcher, f"for each in {layout.root} {layout.root}/* ..; do [ ! -w $each ] || echo $each; done") == [
-        str(layout.cache)
-    ]
+    shared = " ".join(map(str, [layout.root, *layout.root.iterdir(), ".."]))
+    assert output_of(launcher, f"for path in {shared}; do [ ! -w $path ] || echo $path; done") == [str(layout.cache)]
 
 
 def test_a_task_s_links_and_deep_directories_are_removed_without_following_them(launcher, tmp_path):
