@@ -8,7 +8,7 @@ from loggos.bench.main import main
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(("name", "part"), [("files", "files"), ("jobs", "Sort of 10 MB")])
-def test_a_hundredth_without_peers(name, part, capsys):
-    assert main([name, "--peer", "none", "--percent", "1", "--repeats", "1", "--json"]) == 0
+@pytest.mark.parametrize(("command", "part"), [("files --settle 0.01", "files"), ("jobs", "Sort of 10 MB")])
+def test_a_hundredth_without_peers(command, part, capsys):
+    assert main([*command.split(), "--peer", "none", "--percent", "1", "--repeats", "1", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)[part]["Loggos"]

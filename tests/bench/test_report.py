@@ -114,6 +114,16 @@ def test_fail_over_is_judged_by_median_and_worst(tmp_path: Path) -> None:
     assert failover.result_row(item, options)[-1] == "≤ 200 / 500 ms: MISSED"
 
 
+def test_a_write_lost_in_an_early_round_fails_the_run(tmp_path: Path) -> None:
+    item = failover.FailoverResult(LoggosCluster(tmp_path))
+    item.add_tally({"acknowledged": 5, "acknowledged_writes_lost": 1, "errors": {"-4": 1}})
+    item.add_tally({"acknowledged": 7, "acknowledged_writes_lost": 0, "errors": {"-4": 2}})
+    assert item.tally == {"acknowledged": 12, "acknowledged_writes_lost": 1, "errors": {"-4": 3}}
+    result = report.Report("x")
+    failover.fill_report(result, [item], failover.FailoverOptions())
+    assert result.problems == ["Loggos: acknowledged writes lost: 1"]
+
+
 def test_mntr_gives_the_syncs() -> None:
     text = "zk_version\t3.8.0\nzk_avg_fsynctime\t0.25\nzk_max_fsynctime\t52\nzk_cnt_fsynctime\t10\n"
     assert fsync_metrics.parse_mntr(text) == {"mean_ms": 0.25, "max_ms": 52.0, "count": 10.0}

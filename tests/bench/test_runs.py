@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from pathlib import Path
 
 import pytest
 
-from loggos.bench import busy_disk, coordination, failover, failover_writers, population, wire
+from loggos.bench import busy_disk, coordination, failover, failover_writers, population, rounds, wire
 from loggos.bench.clusters import Cluster
 from loggos.bench.loadgen import LoadError, LoadSpec
 from loggos.bench.population import ZNODES_PER_WAITER
@@ -90,11 +91,25 @@ def test_a_failed_load_is_a_problem_and_no_figure(tmp_path: Path) -> None:
     report = Report("x")
     with FailingLater() as server:
         item = coordination.CoordinationResult(ServerAsCluster(server, tmp_path))
-        coordination.measure_once(item, coordination.SCENARIOS[0], 0, options(), report)
+        coordination.measure_once(item, coordination.SCENARIOS[0], options(), report)
     assert item.runs == {}
     assert len(report.problems) == 1
     assert "error -4" in report.problems[0]
     assert report.exit_code == 1
+
+
+@pytest.mark.process
+def test_both_clusters_are_warmed_before_either_is_measured(tmp_path: Path) -> None:
+    lines: list[str] = []
+    settings = coordination.CoordinationOptions(seconds=0.1, warmup_s=0.0, repeats=1, progress=lines.append)
+    warmer = rounds.Warmer(rounds.WarmUpLimits(jvm_s=2, settle_s=0), lines.append, clock=itertools.count().__next__)
+    with FakeServer() as server:
+        ours, peer = (coordination.CoordinationResult(ServerAsCluster(server, tmp_path)) for _ in range(2))
+        peer.cluster.label = "peer"
+        peer.cluster.is_jvm = True
+        coordination.measure_warm([ours, peer], [coordination.Workload("w", "w", "setData", 1)], settings, Report("x"), warmer)
+    assert [line.split(":")[0] for line in lines] == ["peer", "fake, w", "peer, w", "fake, w", "peer, w"]
+    assert len(ours.runs["w"]) == len(peer.runs["w"]) == 1
 
 
 def test_the_writers_process_tells_its_gaps() -> None:

@@ -1,9 +1,10 @@
 """Compares this checkout with the released commits, alternating between them in one run, with the defaults of `loggos up`.
 
-    python -m loggos.bench.against_releases [--rounds 3] [--seconds 3] [--only znodes idle streams failover]
+    python -m loggos.bench.against_releases [--against COMMIT] [--rounds 3] [--seconds 3] [--only NAME ...]
 
 Each measurement gets a fresh three-node cluster, and no other cluster runs meanwhile. Both sides use this checkout's load
 generators. The script needs a git checkout. It prints a Markdown table of medians, and exits with 1 if a limit is missed.
+With --against, every measurement uses that commit, and only the limits on throughput apply.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ LIMITS = {
     "znode writes/s, 50 clients": Limit(0.8),
     "idle CPU of three nodes, % of a core": Limit(0.6, is_maximum=True),
     "broker CPU at 1,000 single records/s, % of a core": Limit(1.0, is_maximum=True),
+    "produce 1024 B, records/s": Limit(0.85),
     **{f"{verb} {size} B, records/s": Limit(0.85) for verb in ("produce", "consume") for size in (100, 16_384)},
 }
 
@@ -127,13 +129,21 @@ def measure_streams(source: Path, directory: Path, seconds: float) -> Metrics:
         return metrics
 
 
+def measure_produce(source: Path, directory: Path, seconds: float) -> Metrics:
+    """Measure only the produce throughput, with records of 1 KB, of the Loggos code in `source`."""
+    with running_brokers(source, directory) as brokers:
+        load = KafkaLoad(brokers.servers, seconds, brokers.cpu_s)
+        done = load.produce(load.create_topic(), 1_024)
+        return {"produce 1024 B, records/s": done.records / done.seconds}
+
+
 def measure_failover(source: Path, directory: Path, seconds: float) -> Metrics:
     """Return the ms that writes stall after a ZooKeeper leader or a Kafka broker is killed, with the Loggos code in `source`."""
     nodes = Nodes(directory / "nodes", revive=True)
     nodes.source = source
     measured = failover.FailoverResult(nodes)
     report = Report("failover")
-    failover.measure(measured, failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
+    failover.measure([measured], failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
     assert not report.problems, report.problems
     with running_brokers(source, directory / "brokers") as brokers:
         gap_s = KafkaLoad(brokers.servers, 1.0, brokers.cpu_s).measure_failover_gap(brokers.kill)
@@ -146,6 +156,7 @@ def measure_failover(source: Path, directory: Path, seconds: float) -> Metrics:
 Measurement = Callable[[Path, Path, float], Metrics]
 MEASUREMENTS: dict[str, tuple[Measurement, str]] = {
     "znodes": (measure_znodes, "a63df9d"),  # the release without data processes
+    "produce": (measure_produce, "0ca8ef90"),
     "idle": (measure_idle, "c2ea9b6"),
     "streams": (measure_streams, "c2ea9b6"),
     "failover": (measure_failover, "c2ea9b6"),
@@ -185,6 +196,7 @@ def summary(values: list[float]) -> str:
 def main() -> int:
     """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--against", metavar="COMMIT", help="compare with this commit")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0)
     parser.add_argument("--only", nargs="+", choices=MEASUREMENTS, default=list(MEASUREMENTS))
@@ -194,12 +206,13 @@ def main() -> int:
     is_missed = False
     for key in options.only:
         measure, commit = MEASUREMENTS[key]
+        commit = options.against or commit
         with tempfile.TemporaryDirectory() as directory:
             values = compare(measure, unpack(commit, Path(directory)), options.rounds, options.seconds)
         for name, (ours, released) in values.items():
             ratio = statistics.median(ours) / statistics.median(released)
             floor = ""
-            if limit := LIMITS.get(name):
+            if (limit := LIMITS.get(name)) and not (options.against and limit.is_maximum):
                 is_missed = is_missed or not limit.holds(ratio)
                 floor = f"{'≤' if limit.is_maximum else '≥'} {limit.ratio:g}: {'met' if limit.holds(ratio) else 'MISSED'}"
             print(f"| {name} | {summary(ours)} | {summary(released)} | {commit} | {ratio:.2f} | {floor} |", flush=True)

@@ -51,6 +51,7 @@ class Cluster(ABC):
 
     name = ""
     label = ""
+    is_jvm = False
 
     def __init__(self, directory: Path, *, base_port: int | None = None) -> None:
         self.directory = directory

@@ -1,8 +1,7 @@
 """`loggos bench coordination` measures setData, getData and create on three nodes of Loggos and of Apache ZooKeeper.
 
 For a fair comparison, both clusters get the same load generator and settings, and store their data on the same file system. Both
-get the same warm-up, which a JVM needs. Each repeat measures both systems in alternating order, with the other one idle, and the
-medians are compared. A wrong or missing reply fails the run.
+stay up, and are warmed and measured in turns (see `rounds`). A wrong or missing reply fails the run.
 """
 
 from __future__ import annotations
@@ -11,15 +10,17 @@ import json
 import statistics
 import subprocess
 import sys
-from collections.abc import Callable
+import uuid
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from loggos.base.errors import ConfigError
-from loggos.bench import host_probe, network_faults, workspace
+from loggos.bench import host_probe, network_faults, rounds, workspace
 from loggos.bench.loadgen import LoadError, LoadSpec
 from loggos.bench.peers import Cluster, ClusterError, child_environment
 from loggos.bench.population import all_populated, title_suffix
@@ -54,8 +55,6 @@ SCENARIOS: Final = (
     Workload("delayed", "setData, 50 clients, 1 ms added between nodes", "setData", 50, delay_ms=1.0),
     Workload("delayed3", "setData, a client at each node, 1 ms added between nodes", "setData", 3, delay_ms=1.0),
 )
-# The operation, client count and pipeline depth of each warm-up load.
-WARM_UP_LOADS: Final = (("setData", 50, 1), ("setData", 12, 64), ("getData", 50, 1))
 LATENCIES: Final = ("p50 ms", "p99 ms", "p99.9 ms", "max ms")
 LOAD_COLUMNS: Final = ("scenario", "system", "ops/s", "range", *LATENCIES, "CPU µs/op", "ratio", "goal")
 COLD_START_GOAL_S: Final = 1.0  # for Loggos, on an otherwise idle machine
@@ -74,7 +73,8 @@ class CoordinationOptions:
     loggos: bool = True
     seconds: float = 5.0
     warmup_s: float = 2.0
-    repeats: int = 3
+    repeats: int = rounds.ROUNDS
+    limits: rounds.WarmUpLimits = field(default_factory=rounds.WarmUpLimits)
     only: tuple[str, ...] = ()
     size: int = 0
     data: Path | None = None
@@ -106,17 +106,19 @@ def run(options: CoordinationOptions) -> Report:
     chosen = select_workloads(options.only)
     systems = workspace.Systems(peer=options.peer, loggos=options.loggos, data=options.data)
     report = Report(f"coordination: three nodes, 100-byte values{title_suffix(options.size)}")
+    warmer = rounds.Warmer(options.limits, options.progress)
     with workspace.directory(systems) as home:
         measured = [CoordinationResult(cluster) for cluster in workspace.make_clusters(systems, home)]
         if undelayed := [scenario for scenario in chosen if not scenario.delay_ms]:
             try:
-                measure_loopback(measured, undelayed, options, report, home)
+                measure_loopback(measured, undelayed, options, report, home, warmer)
             except (ClusterError, LoadError) as error:
                 report.problems.append(str(error))
         for scenario in chosen:
             if scenario.delay_ms:
-                measure_delayed(measured, scenario, systems, options, report, home)
+                measure_delayed(measured, scenario, systems, options, report, home, warmer)
     fill_report(report, measured, chosen, options)
+    warmer.fill_report(report, options.repeats)
     return report
 
 
@@ -130,7 +132,12 @@ def select_workloads(only: tuple[str, ...]) -> list[Workload]:
 
 
 def measure_loopback(
-    measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report, home: Path
+    measured: list[CoordinationResult],
+    scenarios: list[Workload],
+    options: CoordinationOptions,
+    report: Report,
+    home: Path,
+    warmer: rounds.Warmer,
 ) -> None:
     """Start a cluster of each compared system (Loggos, ZooKeeper), and measure the workloads without added network delay."""
     clusters = [item.cluster for item in measured]
@@ -141,23 +148,28 @@ def measure_loopback(
             measure_cold_starts(item, options)
         report.facts["systems"] = "; ".join(workspace.version_lines(clusters))
         with all_populated(clusters, options.size, report, options.progress):
-            measure_warm(measured, scenarios, options, report)
+            measure_warm(measured, scenarios, options, report, warmer)
 
 
 def measure_warm(
-    measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report
+    measured: list[CoordinationResult],
+    scenarios: list[Workload],
+    options: CoordinationOptions,
+    report: Report,
+    warmer: rounds.Warmer,
 ) -> None:
     """Warm up the running Loggos and ZooKeeper clusters, and measure each workload in `scenarios` on them.
 
     The nodes' memory is sampled before and after the workloads that add znodes.
     """
+    constant = [scenario for scenario in scenarios if not scenario.grows]
     for item in measured:
-        warm_up(item.cluster, options)
-    measure_all(measured, [scenario for scenario in scenarios if not scenario.grows], options, report)
+        warm_after_start(item.cluster, constant or SCENARIOS[:1], options, warmer)
+    measure_all(measured, constant, options, report, warmer)
     for item in measured:
         item.rss_bytes = item.cluster.rss_bytes()
     if growing := [scenario for scenario in scenarios if scenario.grows]:
-        measure_all(measured, growing, options, report)
+        measure_all(measured, growing, options, report, warmer)
         for item in measured:
             item.rss_grown_bytes = item.cluster.rss_bytes()
     for item in measured:
@@ -175,48 +187,64 @@ def measure_cold_starts(item: CoordinationResult, options: CoordinationOptions) 
     options.progress(f"{item.cluster.label}: cold start {statistics.median(item.cold_start_s):.2f} s")
 
 
-def warm_up(cluster: Cluster, options: CoordinationOptions) -> None:
-    """Send znode requests to a cluster without recording the results, to warm it up before it is measured."""
-    options.progress(f"{cluster.label}: warming up")
-    for number, (operation, clients, depth) in enumerate(WARM_UP_LOADS):
-        plan = LoadSpec(
-            addresses=cluster.addresses,
-            operation=operation,
-            clients=clients,
-            depth=depth,
-            warmup_s=0.0,
-            seconds=options.seconds,
-            root=f"/warm{number}",
-        )
-        run_load(cluster, plan)
-
-
-def measure_all(
-    measured: list[CoordinationResult], scenarios: list[Workload], options: CoordinationOptions, report: Report
+def warm_after_start(
+    cluster: Cluster, scenarios: Sequence[Workload], options: CoordinationOptions, warmer: rounds.Warmer
 ) -> None:
-    """Measure each workload `options.repeats` times on each system, alternating the order of the systems."""
-    for scenario in scenarios:
-        for repeat in range(options.repeats):
-            for item in measured if repeat % 2 == 0 else reversed(measured):
-                measure_once(item, scenario, repeat, options, report)
+    """Give a cluster that has just started its first warm-up, with these workloads."""
+    warmer.after_start(cluster, [partial(rate_of_round, cluster, scenario, options) for scenario in scenarios])
 
 
-def measure_once(item: CoordinationResult, scenario: Workload, repeat: int, options: CoordinationOptions, report: Report) -> None:
-    """Run the workload `scenario` once on one system's cluster, and add its throughput and latency to `item`.
+def warm_for_writes(cluster: Cluster, clients: int, warmer: rounds.Warmer) -> None:
+    """Warm a cluster that has just started with setData from this many clients, before a benchmark injects a fault."""
+    scenario = Workload("writes", f"setData, {clients} clients", "setData", clients)
+    options = CoordinationOptions(seconds=3.0, warmup_s=0.0)
+    warm_after_start(cluster, [scenario], options, warmer)
+    warmer.until_steady(cluster, scenario.title, partial(rate_of_round, cluster, scenario, options))
 
-    If the run fails, the error is added to the benchmark report instead.
-    """
+
+def rate_of_round(cluster: Cluster, scenario: Workload, options: CoordinationOptions) -> float:
+    """Run one round of a workload, and return its operations per second."""
+    return run_round(cluster, scenario, options)["ops_per_s"]
+
+
+def run_round(cluster: Cluster, scenario: Workload, options: CoordinationOptions) -> Metrics:
+    """Run one round of a workload on znodes of its own. Raises LoadError if it fails."""
+    leader = cluster.leader()
     plan = LoadSpec(
-        addresses=item.cluster.addresses,
+        addresses=cluster.addresses[leader:] + cluster.addresses[:leader],  # a single client always uses a follower
         operation=scenario.operation,
         clients=scenario.clients,
         depth=scenario.depth,
         warmup_s=options.warmup_s,
         seconds=options.seconds,
-        root=f"/bench-{scenario.key}-{repeat}",
+        root=f"/bench-{uuid.uuid4().hex[:8]}",
     )
+    return run_load(cluster, plan)
+
+
+def measure_all(
+    measured: list[CoordinationResult],
+    scenarios: list[Workload],
+    options: CoordinationOptions,
+    report: Report,
+    warmer: rounds.Warmer,
+) -> None:
+    """For each workload, warm the systems until their rates are steady, and then measure them in turns."""
+    for scenario in scenarios:
+        for item in measured:
+            warmer.until_steady(item.cluster, scenario.title, partial(rate_of_round, item.cluster, scenario, options))
+        for item in rounds.in_turns(measured, options.repeats):
+            rounds.quiesce(lambda: sum(each.cluster.cpu_seconds() for each in measured))
+            measure_once(item, scenario, options, report)
+
+
+def measure_once(item: CoordinationResult, scenario: Workload, options: CoordinationOptions, report: Report) -> None:
+    """Run the workload `scenario` once on one system's cluster, and add its throughput and latency to `item`.
+
+    If the run fails, the error is added to the benchmark report instead.
+    """
     try:
-        metrics = run_load(item.cluster, plan)
+        metrics = run_round(item.cluster, scenario, options)
     except LoadError as error:
         report.problems.append(f"{item.cluster.label}, {scenario.title}: {error}")
         options.progress(report.problems[-1])
@@ -262,6 +290,7 @@ def measure_delayed(
     options: CoordinationOptions,
     report: Report,
     home: Path,
+    warmer: rounds.Warmer,
 ) -> None:
     """Measure a workload with added delay between the nodes, on fresh clusters in a private network namespace."""
     if reason := network_faults.unavailable_reason():
@@ -274,9 +303,9 @@ def measure_delayed(
                 cluster.start()
             with all_populated(fresh, options.size, report, options.progress, f"The same for: {scenario.title}"):
                 for cluster in fresh:
-                    warm_up(cluster, options)
+                    warm_after_start(cluster, [scenario], options, warmer)
                 delayed = [CoordinationResult(cluster, runs=item.runs) for item, cluster in zip(measured, fresh, strict=True)]
-                measure_all(delayed, [scenario], options, report)
+                measure_all(delayed, [scenario], options, report, warmer)
     except (ClusterError, LoadError) as error:
         report.problems.append(f"{scenario.title}: {error}")
 
@@ -287,8 +316,9 @@ def fill_report(
     """Add the measured results of each system (Loggos, ZooKeeper) to the benchmark report, as tables and as JSON data."""
     report.data["size"] = options.size
     report.facts["settings"] = (
-        f"{options.seconds:g} s measured after {options.warmup_s:g} s warm-up, {options.repeats} repeats alternating, medians; "
-        "max is the worst of all repeats; CPU is user + system of all three nodes per operation; memory is the mean of the three "
+        f"medians of {options.repeats} alternating rounds of {options.seconds:g} s, each after {options.warmup_s:g} s "
+        "unmeasured; max is the worst of all rounds; "
+        "CPU is user + system of all three nodes per operation; memory is the mean of the three "
         "nodes' whole process trees; a ratio above 1 is in Loggos's favour"
     )
     for item in measured:
@@ -312,9 +342,11 @@ def fill_report(
 def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> list[tuple[str, ...]]:
     """Return the benchmark report's rows for the workload `scenario`: the throughput, latency and CPU use of each system."""
     rates = [item.median(scenario.key, "ops_per_s") for item in measured]
-    ratio, verdict = compare(rates, scenario.goal)
+    by_round = [[run["ops_per_s"] for run in item.runs.get(scenario.key, [])] for item in measured]
+    ratio = rounds.ratio(*by_round) if len(measured) == 2 else ""
+    verdict = compare(rates, scenario.goal)[1]
     rows: list[tuple[str, ...]] = []
-    for item, rate in zip(measured, rates, strict=True):
+    for item, rate, own in zip(measured, rates, by_round, strict=True):
         if rate is None:
             rows.append((scenario.title, item.cluster.label, "not measured", *("" for _ in range(8))))
             continue
@@ -322,8 +354,7 @@ def scenario_rows(scenario: Workload, measured: list[CoordinationResult]) -> lis
         worst = max(run["max_ms"] for run in item.runs[scenario.key])
         cpu = f"{item.median(scenario.key, 'cpu_us_per_op'):.1f}"
         verdicts = (ratio, verdict) if item is measured[0] else ("", "")
-        rates_seen = [run["ops_per_s"] for run in item.runs[scenario.key]]
-        spread = f"{min(rates_seen):,.0f}–{max(rates_seen):,.0f}"
+        spread = rounds.spread(own)
         rows.append((scenario.title, item.cluster.label, f"{rate:,.0f}", spread, *latencies, f"{worst:.1f}", cpu, *verdicts))
     return rows
 

@@ -86,7 +86,7 @@ def measure_writes(cluster: EngineCluster, delay_ms: float, seconds: float, samp
 def measure_failover(cluster: EngineCluster, samples: Samples, report: Report) -> None:
     """Start the cluster, and kill its leader repeatedly under load."""
     measured = failover.FailoverResult(cluster)
-    failover.measure(measured, failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
+    failover.measure([measured], failover.FailoverOptions(rounds=KILLS_PER_ROUND), report)
     samples.add("the leader is killed", "ms without writes", cluster.engine, *measured.gaps_ms)
 
 

@@ -1,8 +1,9 @@
 """`loggos bench failover` measures how long writes stall when the leader is killed, paused or partitioned under load.
 
-Eight writers run continuously (see `failover_writers`). Each round runs undisturbed for a moment, and then injects the fault into
+Eight writers run during a round (see `failover_writers`). It runs undisturbed for a moment, and then injects the fault into
 the leader. The result is the longest gap between acknowledged writes, across all writers, from the fault until recovery. The node
-must have caught up before the next round. Only one system runs at a time.
+must have caught up before the next round. Both clusters stay up, and are warmed and measured in turns (see `rounds`).
+A killed JVM comes back cold, so its cluster is warmed again before the next kill.
 
 A lost or duplicated write is reported as a problem, whatever the gaps are.
 """
@@ -15,6 +16,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass, field
@@ -29,9 +31,11 @@ from loggos.base.limits import BENCH_REPLY_DEADLINE_S
 from loggos.bench import failover_writers as writers
 from loggos.bench import host_probe, network_faults, workspace
 from loggos.bench.clusters import Cluster, ClusterError
+from loggos.bench.coordination import warm_for_writes
 from loggos.bench.loadgen import LoadError
 from loggos.bench.population import all_populated, title_suffix
 from loggos.bench.report import Report, Table
+from loggos.bench.rounds import Warmer, WarmUpLimits, in_turns
 from loggos.host.processes import child_environment
 
 STEADY_S: Final = 1.0  # of undisturbed load before each fault
@@ -57,6 +61,7 @@ class FailoverOptions:
     loggos: bool = True
     fault: str = "kill"
     rounds: int = 20
+    limits: WarmUpLimits = field(default_factory=WarmUpLimits)
     writers: int = 8
     hold_s: float = 10.0
     size: int = 0
@@ -73,6 +78,12 @@ class FailoverResult:
     gaps_ms: list[float] = field(default_factory=list)
     tally: dict[str, Any] = field(default_factory=dict)
     version: str = ""
+
+    def add_tally(self, tally: dict[str, Any]) -> None:
+        """Add the writers' counts of one round to those of the earlier rounds."""
+        counts = {name: self.tally.get(name, 0) + count for name, count in tally.items() if isinstance(count, int)}
+        errors = Counter(self.tally.get("errors")) + Counter(tally.get("errors"))
+        self.tally |= tally | counts | {"errors": dict(errors)}
 
 
 class WritersProcess:
@@ -160,28 +171,37 @@ def run(options: FailoverOptions) -> Report:
         report.facts |= host_probe.machine_facts(home)
         report.notes += host_probe.warnings()
         measured = [FailoverResult(cluster) for cluster in workspace.make_clusters(systems, home, revive=options.fault == "kill")]
-        for item in measured:
+        warmer = Warmer(options.limits, options.progress)
+        groups = [[item] for item in measured] if options.is_flooded else [measured]  # a flood would slow the other cluster
+        for group in groups:
             try:
-                measure(item, options, report)
+                measure(group, options, report, warmer if options.peer != "none" else None)
             except (ClusterError, LoadError) as error:
-                report.problems.append(f"{item.cluster.label}: {error}")
+                report.problems.append(str(error))
     fill_report(report, measured, options)
+    if warmer.done:
+        warmer.fill_report(report, options.rounds)
     return report
 
 
-def measure(item: FailoverResult, options: FailoverOptions, report: Report) -> None:
-    """Start one system's cluster, inject `options.rounds` faults into it, and record the write outages in `item`."""
-    cluster = item.cluster
+def measure(measured: list[FailoverResult], options: FailoverOptions, report: Report, warmer: Warmer | None = None) -> None:
+    """Start the clusters, inject `options.rounds` faults into each in turn, and record the write outages in `measured`."""
+    clusters = [item.cluster for item in measured]
     with (
-        network_faults.PeerNetwork([cluster] if options.fault == "cut" else [], 0.0) as net,
-        workspace.cleanup_on_exit([cluster]),
+        network_faults.PeerNetwork(clusters if options.fault == "cut" else [], 0.0) as net,
+        workspace.cleanup_on_exit(clusters),
     ):
-        cluster.start()
-        cluster.leader()
-        item.version = workspace.version_lines([cluster])[0]
-        with all_populated([cluster], options.size, report, options.progress), ExitStack() as stack:
-            producer = stack.enter_context(_flooded(cluster)) if options.is_flooded and cluster.name == "loggos" else {}
-            run_rounds(item, net, options)
+        for item in measured:
+            item.cluster.start()
+            item.cluster.leader()
+            item.version = workspace.version_lines([item.cluster])[0]
+        with all_populated(clusters, options.size, report, options.progress), ExitStack() as stack:
+            producer = stack.enter_context(_flooded(clusters[0])) if options.is_flooded and clusters[0].name == "loggos" else {}
+            for item in in_turns(measured, options.rounds):
+                try:
+                    measure_once(item, net, options, warmer)
+                except LoadError as error:
+                    raise LoadError(f"{item.cluster.label}: {error}") from error
         if producer:
             rate = producer["records"] / producer["seconds"]
             report.facts["background load on Loggos"] = f"a producer sent {rate:,.0f} records of 1 KB a second to the same nodes"
@@ -193,17 +213,20 @@ def _flooded(cluster: Cluster) -> AbstractContextManager[dict[str, float]]:
     return flooded(",".join(f"{host}:{port + KAFKA}" for host, port in cluster.addresses))
 
 
-def run_rounds(item: FailoverResult, net: network_faults.PeerNetwork, options: FailoverOptions) -> None:
-    """Start the writing clients, inject each fault in turn, and record the longest gap between acknowledged writes for each."""
-    load = WritersProcess(writers.WritersSpec(addresses=item.cluster.addresses, writers=options.writers))
+def measure_once(item: FailoverResult, net: network_faults.PeerNetwork, options: FailoverOptions, warmer: Warmer | None) -> None:
+    """Warm the cluster if it is cold, start the writers, inject one fault, and record the longest gap between their writes."""
+    cluster = item.cluster
+    number = len(item.gaps_ms) + 1
+    is_cold = number == 1 or (cluster.is_jvm and options.fault == "kill")
+    if warmer is not None and is_cold:
+        warm_for_writes(cluster, options.writers, warmer)
+    load = WritersProcess(writers.WritersSpec(addresses=cluster.addresses, writers=options.writers, root=f"/failover-{number}"))
     try:
-        for number in range(options.rounds):
-            gap_s = run_round(item.cluster, load, net, options)
-            item.gaps_ms.append(gap_s * 1000)
-            message = f"round {number + 1} of {options.rounds}: no write acknowledged for {gap_s * 1000:.0f} ms"
-            options.progress(f"{item.cluster.label}: {message}")
+        item.gaps_ms.append(run_round(cluster, load, net, options) * 1000)
+        time.sleep(STEADY_S)  # so that every writer reconnects, and checks that none of its writes is lost
     finally:
-        item.tally = load.finish()
+        item.add_tally(load.finish())
+    options.progress(f"{cluster.label}: round {number} of {options.rounds}: no write acknowledged for {item.gaps_ms[-1]:.0f} ms")
 
 
 def run_round(cluster: Cluster, load: WritersProcess, net: network_faults.PeerNetwork, options: FailoverOptions) -> float:

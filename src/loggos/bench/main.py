@@ -20,10 +20,13 @@ from typer.core import TyperCommand
 from loggos.base.errors import LoggosError
 from loggos.bench import coordination, failover, recovery, report, workspace
 from loggos.bench.population_worker import ZNODES_PER_PARENT
+from loggos.bench.rounds import ROUNDS, WarmUpLimits
 from loggos.cli.exit_codes import ExitCode, warn
 from loggos.cli.framework import JsonOption, choice_option, command_group, run_command
 
 bench_app = command_group("Measure Loggos and a peer side by side on this machine.")
+LIMITS = WarmUpLimits()
+LONG_WARMUP_S = 420.0  # Apache Kafka and HDFS need longer than ZooKeeper
 
 
 def _at_least_one(value: int | None) -> int | None:
@@ -45,6 +48,11 @@ Record = Annotated[Path | None, Option(metavar="RESULTS.md", help="Replace this 
 Size = Annotated[int | None, Option(callback=_at_least_one, help="Znodes in the tree, with sessions in proportion")]
 Seconds = Annotated[float, Option(callback=_duration, help="Length of each round")]
 Repeats = Annotated[int, Option(callback=_at_least_one, help="Measured rounds")]
+JvmWarmup = Annotated[float, Option(callback=_duration, help="Seconds of load for a JVM peer after it starts")]
+Settle = Annotated[float, Option(callback=_duration, help="Longest wait for a steady rate before each workload, in seconds")]
+StreamsParts = Annotated[
+    list[str] | None, choice_option(("unbatched", "latency", "produce", "consume", "failover"), "Run only this part; repeatable")
+]
 Percent = Annotated[int, Option(callback=_at_least_one, help="Data size, as a percentage of the standard size")]
 Scenarios = Annotated[
     list[str] | None, choice_option([each.key for each in coordination.SCENARIOS], "Run only this scenario; repeatable")
@@ -96,7 +104,9 @@ def _coordination(
     size: Size = None,
     seconds: Seconds = 5.0,
     warmup: Annotated[float, Option(help="Seconds discarded before each round")] = 2.0,
-    repeats: Repeats = 3,
+    repeats: Repeats = ROUNDS,
+    jvm_warmup: JvmWarmup = LIMITS.jvm_s,
+    settle: Settle = LIMITS.settle_s,
     only: Scenarios = None,
     data: Data = None,
     as_json: JsonOption = False,
@@ -112,6 +122,7 @@ def _coordination(
         seconds=seconds,
         warmup_s=warmup,
         repeats=repeats,
+        limits=WarmUpLimits(jvm_warmup, settle),
         only=tuple(only or ()),
         size=size or 0,
         data=data,
@@ -128,7 +139,10 @@ def _streams(
     secure: Annotated[bool, Option("--secure", help="Use TLS and SCRAM on both systems")] = False,
     skip_loggos: SkipLoggos = False,
     seconds: Seconds = 3.0,
-    repeats: Repeats = 3,
+    repeats: Repeats = ROUNDS,
+    jvm_warmup: JvmWarmup = LONG_WARMUP_S,
+    settle: Settle = LIMITS.settle_s,
+    only: StreamsParts = None,
     data: Data = None,
     as_json: JsonOption = False,
     record: Record = None,
@@ -146,6 +160,8 @@ def _streams(
         secure=secure,
         seconds=seconds,
         repeats=repeats,
+        limits=WarmUpLimits(jvm_warmup, settle),
+        only=tuple(only or ()),
         data=data,
         progress=_progress,
     )
@@ -158,7 +174,9 @@ def _files(
     peer: Annotated[str, choice_option(("hadoop", "none"), "The system to compare with, from $HADOOP_HOME")] = "hadoop",
     only: Annotated[str | None, choice_option(("large", "small"), "Measure only these files")] = None,
     percent: Percent = 100,
-    repeats: Repeats = 3,
+    repeats: Repeats = ROUNDS,
+    jvm_warmup: JvmWarmup = LONG_WARMUP_S,
+    settle: Settle = LIMITS.settle_s,
     data: Data = None,
     as_json: JsonOption = False,
     record: Record = None,
@@ -170,7 +188,7 @@ def _files(
     from loggos.bench.files import run as files
 
     options = workspace.SuiteOptions(peer != "none", only, percent / 100, repeats, data, _progress)
-    _measure(context, lambda: files.run(options), as_json, record)
+    _measure(context, lambda: files.run(options, WarmUpLimits(jvm_warmup, settle)), as_json, record)
 
 
 @bench_app.command("tls", cls=_Benchmark)
@@ -282,18 +300,20 @@ def _failover(
     peer: ZooKeeperPeer = "zookeeper",
     skip_loggos: SkipLoggos = False,
     size: Size = None,
-    rounds: Annotated[int | None, Option(callback=_at_least_one, help="Faults [default: 20 kills, or 5 pauses or cuts]")] = None,
+    rounds: Annotated[int | None, Option(callback=_at_least_one, help="Faults [default: 5; 20 kills without a peer]")] = None,
     pause: Annotated[bool, Option("--pause", help="Pause the leader instead of killing it")] = False,
     cut: Annotated[bool, Option("--cut", help="Partition the leader from the other nodes; needs root and nft")] = False,
     hold: Annotated[float, Option(callback=_duration, help="Seconds that a pause or cut lasts")] = 10.0,
     flood: Annotated[bool, Option("--flood", help="Saturate the same nodes with a producer")] = False,
+    jvm_warmup: JvmWarmup = LIMITS.jvm_s,
+    settle: Settle = LIMITS.settle_s,
     data: Data = None,
     as_json: JsonOption = False,
     record: Record = None,
 ) -> None:
     """Measure the longest gap between acknowledged writes when the leader fails, against Apache ZooKeeper.
 
-    Example: loggos bench failover --pause --rounds 3
+    Example: loggos bench failover --pause
     """
     if pause and cut:
         raise typer.BadParameter("give only one of --pause and --cut")
@@ -302,10 +322,11 @@ def _failover(
         peer=peer,
         loggos=not skip_loggos,
         fault=fault,
-        rounds=rounds or (20 if fault == "kill" else 5),
+        rounds=rounds or (20 if fault == "kill" and peer == "none" else ROUNDS),
         hold_s=hold,
         size=size or 0,
         is_flooded=flood,
+        limits=WarmUpLimits(jvm_warmup, settle),
         data=data,
         progress=_progress,
     )
@@ -320,6 +341,8 @@ def _recovery(
     size: Size = None,
     children: Annotated[int, Option(callback=_at_least_one, help="Znodes below each parent")] = ZNODES_PER_PARENT,
     busy_disk: Annotated[bool, Option("--busy-disk", help="Run a process that writes and syncs on the same disk")] = False,
+    jvm_warmup: JvmWarmup = LIMITS.jvm_s,
+    settle: Settle = LIMITS.settle_s,
     data: Data = None,
     as_json: JsonOption = False,
     record: Record = None,
@@ -334,6 +357,7 @@ def _recovery(
         size=size or recovery.SIZE,
         children=children,
         busy_disk=busy_disk,
+        limits=WarmUpLimits(jvm_warmup, settle),
         data=data,
         progress=_progress,
     )

@@ -54,6 +54,7 @@ class ZooKeeperCluster(ProcessPerNode):
 
     name = "zookeeper"
     label = "Apache ZooKeeper"
+    is_jvm = True
 
     def __init__(self, directory: Path, *, base_port: int | None = None) -> None:
         super().__init__(directory, base_port=base_port)

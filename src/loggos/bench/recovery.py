@@ -26,16 +26,19 @@ from loggos.base.limits import BENCH_POLL_S, LOG_TAIL_BYTES
 from loggos.bench import host_probe, population, wire, workspace
 from loggos.bench.busy_disk import BLOCK_BYTES, busy_disk
 from loggos.bench.clusters import NODES, ClusterError, ProcessPerNode, free_base_port
+from loggos.bench.coordination import warm_for_writes
 from loggos.bench.loadgen import LoadError
 from loggos.bench.node_processes import NodeProcesses
 from loggos.bench.peers import ZooKeeperCluster
 from loggos.bench.population_worker import ZNODES_PER_PARENT
 from loggos.bench.report import Report, Table
+from loggos.bench.rounds import Warmer, WarmUpLimits
 from loggos.host.processes import peak_bytes, reset_peak, rss_bytes
 
 COLUMNS: Final = ("system", "what", "seconds", "memory before MiB", "peak MiB", "ratio", "goal")
 PEAK_GOAL: Final = 1.3  # the target for peak memory, relative to that of the running node
 SIZE: Final = 100_000  # the default number of znodes
+WARM_UP_CLIENTS: Final = 50
 RECOVERY_DEADLINE_S: Final = 600.0
 BEHIND_VALUE: Final = b"." * 100_000  # the value of each write that a paused node misses
 BEHIND_WRITES: Final = 4 * LOG_TAIL_BYTES // len(BEHIND_VALUE)
@@ -54,6 +57,7 @@ class RecoveryOptions:
     size: int = SIZE
     children: int = ZNODES_PER_PARENT
     busy_disk: bool = False
+    limits: WarmUpLimits = field(default_factory=WarmUpLimits)
     data: Path | None = None
     progress: Callable[[str], None] = lambda line: None
 
@@ -101,11 +105,15 @@ def run(options: RecoveryOptions) -> Report:
 
 def measure_all(measured: list[RecoveryResult], options: RecoveryOptions, report: Report) -> None:
     """Measure follower recovery on each system (Loggos, ZooKeeper) in turn. Errors are added to the benchmark report."""
+    warmer = Warmer(options.limits, options.progress)
     for item in measured:
         try:
-            measure(item, options)
+            measure(item, options, warmer)
         except (ClusterError, LoadError, OSError, wire.WireError) as error:
             report.problems.append(f"{item.cluster.label}: {error}")
+    if warmer.done:
+        warmer.fill_report(report, rounds=1)
+        report.notes.append("only the nodes that stay up are warm: a restarted JVM is cold")
 
 
 def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
@@ -121,12 +129,14 @@ def clusters(options: RecoveryOptions, home: Path) -> list[ProcessPerNode]:
     return found
 
 
-def measure(item: RecoveryResult, options: RecoveryOptions) -> None:
+def measure(item: RecoveryResult, options: RecoveryOptions, warmer: Warmer) -> None:
     """Start one cluster and fill it with znodes, then measure how a follower recovers from a restart, a wipe and a long pause."""
     cluster = item.cluster
     with workspace.cleanup_on_exit([cluster]):
         cluster.start()
         item.version = workspace.version_lines([cluster])[0]
+        if options.peer != "none":
+            warm_for_writes(cluster, WARM_UP_CLIENTS, warmer)
         with population.populated(cluster, options.size, options.children) as item.creation:
             options.progress(population.progress_line(cluster, item.creation))
             node = next(node for node in range(NODES, 0, -1) if node != cluster.leader())

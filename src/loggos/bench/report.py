@@ -24,7 +24,7 @@ one run, in turn, under one load generator; `bench/README.md` has the method. A 
 the machine had other work. In that case, rely on the ratios rather than the rates.
 """  # the start of a new results file
 PATH_OPTIONS: Final = ("--record", "--data")
-DURATION_OPTIONS: Final = ("--seconds", "--warmup", "--repeats", "--rounds")
+DURATION_OPTIONS: Final = ("--seconds", "--warmup", "--jvm-warmup", "--settle", "--repeats", "--rounds")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Runs the files benchmark and builds its table. The systems alternate in every round, after warm-up rounds for the JVM."""
+"""Runs the files benchmark and builds its table. Both systems stay up, and are warmed and measured in turns."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import os
 import statistics
 import time
 from collections import defaultdict
-from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,7 +13,7 @@ from typing import Final, NamedTuple
 
 from loggos import __version__
 from loggos.app.ports import WEBHDFS
-from loggos.bench import host_probe, workspace
+from loggos.bench import host_probe, rounds, workspace
 from loggos.bench.clusters import ClusterError, free_base_port
 from loggos.bench.files import load
 from loggos.bench.hadoop import Hadoop, Hdfs
@@ -23,7 +22,6 @@ from loggos.bench.streams.peers import LoggosBrokers
 from loggos.host import loop
 from loggos.host.processes import cpu_seconds, process_tree, tree_bytes
 
-WARM_UPS: Final = 2
 DELETING_S: Final = 5  # the time that both systems need to delete a large file
 
 
@@ -48,34 +46,37 @@ class FileWorkload(NamedTuple):
     clients: int
     rows: tuple[Operation, ...]
 
+    @property
+    def unit(self) -> str:
+        """The unit of `rate`."""
+        return "files/s" if self.files > 1 else "MB/s"
+
+    def rate(self, wall_s: float) -> float:
+        """Convert the seconds per file to a rate."""
+        return (1 if self.files > 1 else self.size / load.MB) / wall_s
+
 
 @dataclass
 class MeasuredSystem:
     """A running file system, Loggos or HDFS, and its measurements.
 
     `one_node` lists the pids of the processes that one machine would run, for the memory comparison. `rounds` maps the label of a
-    table row to the CPU and wall seconds per file in each round.
+    table row to the CPU and wall seconds per file in each measured round.
     """
 
     label: str
     port: int
     pids: list[int]
     one_node: list[int]
+    is_jvm: bool = False
     rounds: dict[str, list[tuple[float, float]]] = field(default_factory=lambda: defaultdict(list))
 
     def cpu_s(self) -> float:
         """Return the CPU seconds that all server processes have used so far."""
         return sum([cpu_seconds(process) for pid in self.pids for process in process_tree(pid)])
 
-    def median(self, row: str, which: int) -> float:
-        """Return the median seconds per file of the operation labelled `row`, without the warm-up rounds.
 
-        `which` is 0 for CPU time and 1 for wall time.
-        """
-        return statistics.median([each[which] for each in self.rounds[row][WARM_UPS:]])
-
-
-def run(options: workspace.SuiteOptions) -> Report:
+def run(options: workspace.SuiteOptions, limits: rounds.WarmUpLimits) -> Report:
     """Measure the CPU cost of writing and reading files on Loggos and on HDFS, and return the benchmark report.
 
     Failures during the measurement are listed in the report, and not raised.
@@ -93,7 +94,7 @@ def run(options: workspace.SuiteOptions) -> Report:
         hadoop = Hadoop(os.environ.get("HADOOP_HOME"), home / "hadoop") if options.has_peers else None
         report.facts |= host_probe.machine_facts(home)
         report.facts["systems"] = f"Loggos {__version__}: synced before it is acknowledged"
-        report.facts["method"] = f"CPU of all server processes; medians of {options.repeats} rounds after {WARM_UPS} warm-ups"
+        report.facts["method"] = f"CPU of all server processes; medians of {options.repeats} alternating rounds, and their range"
         report.notes += host_probe.warnings()
         stack.callback((ours := LoggosBrokers(home / "loggos", free_base_port())).stop)
         ours.start()
@@ -101,45 +102,69 @@ def run(options: workspace.SuiteOptions) -> Report:
         if hadoop is not None:
             stack.callback((peer := Hdfs(hadoop, free_base_port([ours.base_port]))).stop)
             peer.start()
-            systems.append(MeasuredSystem(peer.label, peer.base_port, peer.pids(), peer.pids()[:2]))
+            systems.append(MeasuredSystem(peer.label, peer.base_port, peer.pids(), peer.pids()[:2], is_jvm=True))
             report.facts["systems"] += f"; Apache Hadoop {hadoop.version}, its defaults, without its native library: not synced"
+        warmer = rounds.Warmer(limits, options.progress)
         try:
-            for kind in kinds:
-                for number in range(WARM_UPS + options.repeats):
-                    for system in systems[:: 1 if number % 2 else -1]:
-                        _run_round(system, kind, options.progress)
+            _measure(systems, kinds, options, warmer)
             _fill_report(report, systems, kinds)
         except (ClusterError, OSError, EOFError) as error:
             report.problems.append(str(error))
+        warmer.fill_report(report, options.repeats)
     return report
 
 
-def _run_round(system: MeasuredSystem, kind: FileWorkload, progress: Callable[[str], None]) -> None:
+def _measure(
+    systems: list[MeasuredSystem], kinds: list[FileWorkload], options: workspace.SuiteOptions, warmer: rounds.Warmer
+) -> None:
+    for system in systems:
+        warmer.after_start(system, [partial(_rate, system, kind) for kind in kinds])
+    for kind in kinds:
+        for system in systems:
+            warmer.until_steady(system, f"{kind.name}, in {kind.unit}", partial(_rate, system, kind))
+        for system in rounds.in_turns(systems, options.repeats):
+            for name, took in _run_round(system, kind).items():
+                system.rounds[name].append(took)
+                options.progress(f"{system.label}, {name}: {took[0] * 1e3:,.2f} ms of CPU")
+
+
+def _rate(system: MeasuredSystem, kind: FileWorkload) -> float:
+    """Run one round, and return the geometric mean of its operations' rates, in which a fast operation counts like a slow one."""
+    return statistics.geometric_mean(kind.rate(wall_s) for _, wall_s in _run_round(system, kind).values())
+
+
+def _run_round(system: MeasuredSystem, kind: FileWorkload) -> dict[str, tuple[float, float]]:
+    """Run each operation once, and return its CPU and wall seconds per file."""
     paths = [f"/bench/{number}" for number in range(kind.files)]
+    took = {}
     for row in kind.rows:
         cpu_s = system.cpu_s()
         began_s = time.monotonic()
         loop.run(partial(load.transfer, system.port, row.op, paths, kind.size, kind.clients, row.reuse_connection))
-        took = (system.cpu_s() - cpu_s) / kind.files, (time.monotonic() - began_s) / kind.files
-        system.rounds[row.name(kind)].append(took)
-        progress(f"{system.label}, {row.name(kind)}: {took[0] * 1e3:,.2f} ms of CPU")
+        took[row.name(kind)] = (system.cpu_s() - cpu_s) / kind.files, (time.monotonic() - began_s) / kind.files
     loop.run(partial(load.delete, system.port, "/bench"))
     time.sleep(DELETING_S if kind.size > 100 * load.MB else 0)
-    host_probe.wait_until_idle(system.cpu_s)
+    rounds.quiesce(system.cpu_s)
+    return took
 
 
 def _fill_report(report: Report, systems: list[MeasuredSystem], kinds: list[FileWorkload]) -> None:
-    def row(name: str, metrics: list[float], floor: int, rates: str = "") -> tuple[str, ...]:
-        ratio = f"1/{metrics[1] / metrics[0]:.1f}" if len(metrics) > 1 and metrics[0] else ""
-        return name, *[f"{each:,.{2 if each < 100 else 0}f}" for each in metrics], ratio, f"1/{floor}" * bool(floor), rates
+    def row(name: str, values: list[list[float]], floor: int = 0) -> tuple[str, ...]:
+        ratio = rounds.ratio(*values) if len(values) == 2 else ""
+        return name, *map(_median_and_range, values), ratio, f"≤ {1 / floor:g}×" if floor else ""
 
     rows = []
     for kind in kinds:
         for name, floor in [(each.name(kind), each.floor) for each in kind.rows]:
-            amount, unit = (1, "files/s") if kind.files > 1 else (kind.size // load.MB, "MB/s")
-            rates = " and ".join([f"{amount / each.median(name, 1):,.0f}" for each in systems])
-            rows.append(row(f"{name}: CPU ms", [each.median(name, 0) * 1e3 for each in systems], floor, f"{rates} {unit}"))
-    memory = [sum(map(tree_bytes, each.one_node)) / load.MB for each in systems]
+            took = [each.rounds[name] for each in systems]
+            rows.append(row(f"{name}: {kind.unit}", [[kind.rate(wall_s) for _, wall_s in own] for own in took]))
+            rows.append(row(f"{name}: CPU ms per file", [[cpu_s * 1e3 for cpu_s, _ in own] for own in took], floor))
+    memory = [[sum(map(tree_bytes, each.one_node)) / load.MB] for each in systems]
     rows.append(row("memory in MB: the busiest node; NameNode and one DataNode", memory, 4))
-    report.tables.append(Table("For one file", ("what", *[each.label for each in systems], "ratio", "floor", "rates"), rows))
+    report.tables.append(Table("Rates and costs", ("what", *[each.label for each in systems], "ratio", "floor"), rows))
     report.data["files"] = {each.label: dict(each.rounds) for each in systems}
+
+
+def _median_and_range(values: list[float]) -> str:
+    form = ",.2f" if min(values) < 100 else ",.0f"
+    return format(statistics.median(values), form) + (f" ({rounds.spread(values, form)})" if len(values) > 1 else "")

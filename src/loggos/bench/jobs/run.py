@@ -120,6 +120,10 @@ class _JobBenchmark:
             peers[f"Hadoop {hadoop.version}"] = hadoop.command("Words", IN, OUT, classes=hadoop.directory, heap="2g")
         if self._is_available("Spark ($LOGGOS_SPARK_PYTHON)", spark := os.environ.get("LOGGOS_SPARK_PYTHON", "")):
             peers["Spark RDD"] = _peer_command("spark", spark)
+        if peers:
+            self._report.notes.append(
+                f"{', '.join(peers)}: each job starts a cold JVM, so this does not show a running cluster's speed"
+            )
         return peers | ({"Dask bag": _peer_command("bag")} if self._is_available("Dask", find_spec("distributed")) else {})
 
     def words(self) -> None:

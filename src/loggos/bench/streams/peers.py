@@ -56,6 +56,7 @@ class Brokers(ABC):
     """
 
     label: str
+    is_jvm = False
 
     def __init__(self, directory: Path, base_port: int, *, secure: bool = False) -> None:
         self.secure = secure
@@ -166,6 +167,8 @@ class ApacheKafka(Brokers):
     """Three Apache Kafka brokers from the distribution or jar directory `home`. `synced` syncs each batch before its
     acknowledgement.
     """
+
+    is_jvm = True
 
     def __init__(self, directory: Path, base_port: int, home: str | None, synced: bool = False, *, secure: bool = False) -> None:
         super().__init__(directory, base_port, secure=secure)
