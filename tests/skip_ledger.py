@@ -142,6 +142,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-network-namespace": lambda: not may_make_networks(),
     "no-cgroups": lambda: not runner_harness().may_use_cgroups(),
     "no-containers": lambda: not runner_harness().may_run_containers(),
+    "no-other-users": lambda: not runner_harness().may_change_users(),
     "no-landlock": lambda: not runner_harness().may_hide_files(),
     "no-guest": lambda: not (import_module("tests.guest.image").may_run_guests() and may_make_networks()),
     "no-systemd": lambda: shutil.which("systemd-analyze") is None,

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import json
 import logging
+import os
 import ssl
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
@@ -22,6 +23,7 @@ from loggos.base.addresses import join_address
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.signals import stop_signals
+from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
 from loggos.protocols.service_watch import ServiceListing, Traffic
 
 if TYPE_CHECKING:
@@ -105,6 +107,7 @@ def run_proxy(listener: Listener, settings: Settings, source: list[ServiceListin
 
 
 async def _serve(listener: Listener, settings: Settings, source: list[ServiceListing] | FleetClient) -> None:
+    send_heartbeats(asyncio.get_running_loop(), heartbeat_descriptor(os.environ))
     async with open_proxy(settings) as proxy:
         if isinstance(source, list):
             proxy.router.update(source)

@@ -69,7 +69,7 @@ def _text_problems(spec: WorkloadSpec) -> Iterator[str]:
 
 def _number_problems(spec: WorkloadSpec) -> Iterator[str]:
     ranges = [
-        (spec.resources, ("cpu_milli", "memory_mib", "processes_max", "cpu_limit_milli"), 0, AMOUNT_MAX),
+        (spec.resources, ("cpu_milli", "memory_mib", "processes_max", "cpu_limit_milli", "disk_mib"), 0, AMOUNT_MAX),
         (spec.resources, ("gpus",), 0, GPUS_MAX),
         (spec.timing, ("start_ms", "drain_ms", "stop_ms", "replace_ms", "run_ms"), 0, AMOUNT_MAX),
         (spec.timing, ("lease_ms",), LEASE_MS_MIN if spec.is_exclusive else 0, AMOUNT_MAX),

@@ -12,6 +12,8 @@ from typing import Final
 from loggos.base.table import Record
 
 PROXY: Final = "proxy"  # the built-in service that runs `loggos proxy` on every node
+PROXY_COMMAND: Final = ("loggos", "proxy")
+DISK_LEVEL: Final = 6  # the feature level from which a specification may have a disk limit
 DEFAULT_QUEUE: Final = "default"
 READY_TCP: Final = "tcp"  # a replica is ready once its port accepts connections
 
@@ -82,6 +84,7 @@ class Resources(Record, frozen=True):
     processes_max: int
     cpu_limit_milli: int = 0  # a quota, or 0 for none
     gpus: int = 0
+    disk_mib: int = 0  # a limit that reserves nothing, or 0 for none; needs DISK_LEVEL
 
 
 class Timing(Record, frozen=True):

@@ -33,11 +33,13 @@ from loggos.host.children import RELEASE
 from loggos.host.environment import HostEnvironment
 from loggos.host.logs import EventLog, capture_logging
 from loggos.host.loop import run, shorten_gc_pauses, tune_malloc
+from loggos.lib.hangs import send_heartbeats
 
 LOG: Final = "process.log"
 EXIT_FAILED: Final = 1
 EXIT_ORPHANED: Final = 3
 _LIFELINE: Final = 0  # standard input, which closes when the parent exits
+_OUTPUT: Final = 1  # standard output, which the parent reads
 _LOCK_POLL_S: Final = 0.01
 
 
@@ -102,6 +104,7 @@ async def run_program(program: Program, arguments: bytes, directory: str) -> int
     `env` gives it the clock, the network and the data directory `directory`, which is closed afterwards. Returns exit code 0.
     """
     env = open_environment(directory)
+    send_heartbeats(env.loop, _OUTPUT)
     task = env.spawner.spawn(program(env, arguments), "program")
     env.loop.add_signal_handler(signal.SIGTERM, task.cancel)
     await asyncio.wait([task])
@@ -174,7 +177,7 @@ def fail(task: str, error: BaseException) -> None:
 def report_to_parent(text: str) -> None:
     """Write one line to standard output, which the parent reads."""
     try:
-        os.write(1, text.replace("\n", " ").encode() + b"\n")
+        os.write(_OUTPUT, text.replace("\n", " ").encode() + b"\n")
     except OSError:
         pass  # the parent has exited
 

@@ -3,6 +3,9 @@
 The child's standard input is its lifeline. The child reads its program's name from it, and exits when the pipe closes. No other
 process holds the pipe, so the child exits with its parent, however the parent exits. The last line of the child's standard output
 gives the reason for its exit.
+
+That output also carries the heartbeats of the child's event loop. A child that is stopped or blocked is killed, even if it has
+not registered yet or the cluster has no quorum. One that computes, as in a long recovery, is left to `ProcessSupervisor`.
 """
 
 from __future__ import annotations
@@ -20,8 +23,10 @@ from loggos import __released__, __version__
 from loggos.base.interfaces import Program, Spawner
 from loggos.base.limits import CHILD_OUTPUT_BYTES_KEPT
 from loggos.host.signals import describe_exit_code
+from loggos.lib.hangs import HEARTBEAT, HangDetector
 
 RELEASE: Final = f"{__version__} of {__released__}"
+BLOCKED_S: Final = 60.0  # without a heartbeat, as lib/hangs.py counts it
 _READ_BYTES: Final = 64 << 10
 
 
@@ -40,7 +45,8 @@ class PreforkedChild(Protocol):
 class HostChildProcess:
     """A real child process that can be awaited, stopped and killed. It implements the `ChildProcess` interface."""
 
-    def __init__(self, process: asyncio.subprocess.Process | PreforkedChild) -> None:
+    def __init__(self, process: asyncio.subprocess.Process | PreforkedChild, blocked_s: float = BLOCKED_S) -> None:
+        self._detector = HangDetector(process.pid, blocked_s, may_compute=True)
         self._process = process
         self._output = b""
         self._exited = asyncio.Event()
@@ -55,14 +61,25 @@ class HostChildProcess:
         """Read the child's output until it exits, and record how it exited."""
         output = self._process.stdout
         assert output is not None
-        while piece := await output.read(_READ_BYTES):
-            self._output = (self._output + piece)[-CHILD_OUTPUT_BYTES_KEPT:]
+        while piece := await self._read_or_kill(output):
+            self._detector.reset()
+            self._output = (self._output + piece.replace(HEARTBEAT, b""))[-CHILD_OUTPUT_BYTES_KEPT:]
         code = await self._process.wait()
         lines = self._output.decode(errors="replace").split("\n")
         last_line = next((line.strip() for line in reversed(lines) if line.strip()), "")
         status = describe_exit_code(code)
         self._exit_reason = f"{last_line} ({status})" if last_line else status
         self._exited.set()
+
+    async def _read_or_kill(self, output: asyncio.StreamReader) -> bytes:
+        while True:
+            try:
+                async with asyncio.timeout(self._detector.interval_s):
+                    return await output.read(_READ_BYTES)
+            except TimeoutError:
+                if self._detector.is_hung():
+                    self.kill()
+                    return b"\nit hung\n"
 
     async def wait(self) -> str:
         """Wait for the process to exit, and return its last line of output with its exit code or signal."""
@@ -89,7 +106,8 @@ class HostChildProcess:
 class HostProcessLauncher:
     """Starts real child processes, each with a data directory below `root`. It implements the `ProcessLauncher` interface."""
 
-    def __init__(self, root: Path, spawner: Spawner) -> None:
+    def __init__(self, root: Path, spawner: Spawner, blocked_s: float = BLOCKED_S) -> None:
+        self._blocked_s = blocked_s
         self._root = root
         self._spawner = spawner
         self.preforked: list[PreforkedChild] = []  # the children that are waiting for their programs
@@ -127,7 +145,7 @@ class HostProcessLauncher:
         return self._started(process, directory)
 
     def _started(self, process: asyncio.subprocess.Process | PreforkedChild, directory: str) -> HostChildProcess:
-        child = HostChildProcess(process)
+        child = HostChildProcess(process, self._blocked_s)
         self._running[child] = None
         self._spawner.spawn(self._watch(child), f"child-{directory}")
         return child

@@ -23,7 +23,7 @@ def test_every_key_reaches_the_specification() -> None:
     specs = {spec.name: spec for spec in file.specs}
     api = specs["api"]
     assert api.command == ("/bin/sh", "-c", "uvicorn shop:app --port $PORT")
-    assert api.resources == Resources(500, 1536, 64, 1500)
+    assert api.resources == Resources(500, 1536, 64, 1500, disk_mib=2048)
     assert api.timing == Timing(120_000, 20_000, 1_500, 60_000, 30_000)
     assert (api.count, api.autoscale) == (2, Autoscale(Signal.CPU, 300, 2, 6))
     assert api.environment == (("DEBUG", "false"), ("REGION", "us"), ("WORKERS", "2"))

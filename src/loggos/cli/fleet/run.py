@@ -37,6 +37,7 @@ _SUFFIX_BYTES: Final = 4  # of a name; a fleet keeps at most 1,000 workloads, so
 _NOT_FOUND: Final = 404
 _OPTION_ADVICE: Final = {  # in place of advice about a fleet file
     "out_of_memory": "Raise --memory.",
+    "out_of_disk": "Raise --disk.",
     "timed_out": "Raise --timeout.",
     "missing_program": "It must be installed on the nodes, or be uploaded with --folder.",
 }
@@ -47,6 +48,7 @@ def run(
     command: Annotated[list[str], Argument(metavar="COMMAND", help="The program and its arguments, after --")],
     cpu: Annotated[str, Option(metavar="CORES", help="Cores to reserve", rich_help_panel=_NEEDS)] = "0.1",
     memory: Annotated[str, Option(metavar="SIZE", help="Memory limit", rich_help_panel=_NEEDS)] = "256MiB",
+    disk: Annotated[str, Option(metavar="SIZE", help="Limit on its files, with $TMPDIR", rich_help_panel=_NEEDS)] = "",
     gpus: Annotated[int, Option(min=0, help="GPUs to reserve", rich_help_panel=_NEEDS)] = 0,
     timeout: Annotated[str, Option(metavar="DURATION", help="Stop the task after this time", rich_help_panel=_NEEDS)] = "",
     count: Annotated[int, Option(min=1, help="Run this many tasks", rich_help_panel=_PLACE)] = 1,
@@ -67,8 +69,8 @@ def run(
 ) -> None:
     """Run a command on the cluster, show its output, and exit with its code.
 
-    Ctrl-C stops the task. It reads no input. The exit code is 137 if it ran out of memory, 124 after --timeout, and 127 if it
-    could not start. It is 1 if the task succeeded, but a file or pipe did not get all of its standard output.
+    Ctrl-C stops the task. It reads no input. The exit code is 137 if it ran out of memory or disk, 124 after --timeout, and 127
+    if it could not start. It is 1 if the task succeeded, but a file or pipe did not get all of its standard output.
 
     Example: loggos run -- python -c 'print(6 * 7)'
 
@@ -83,6 +85,7 @@ def run(
             cpu_milli=parsed("--cpu", values.parse_cpu, cpu),
             memory_mib=parsed("--memory", values.parse_memory, memory),
             gpus=gpus,
+            disk_mib=parsed("--disk", values.parse_disk, disk) if disk else 0,
         ),
         timing=msgspec.structs.replace(default_timing(), run_ms=parsed("--timeout", values.parse_duration, timeout or 0)),
         count=count,

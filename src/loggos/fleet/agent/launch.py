@@ -10,9 +10,9 @@ from typing import Final
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.runner.settings import PROXY_ACCOUNT, TASKS_ACCOUNT
+from loggos.fleet.runner.settings import HANG_MS, PROXY_ACCOUNT, TASKS_ACCOUNT
 from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import PROXY, Kind, WorkloadSpec
+from loggos.fleet.workloads import PROXY, PROXY_COMMAND, Kind, WorkloadSpec
 
 WARNINGS_PER_LEASE: Final = 15  # an exclusive task gets SIGTERM this fraction of its lease before it is killed
 
@@ -52,6 +52,8 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         memory_mib=spec.resources.memory_mib,
         processes_max=spec.resources.processes_max,
         cpu_limit_milli=spec.resources.cpu_limit_milli,
+        disk_mib=spec.resources.disk_mib,
+        watchdog_ms=HANG_MS if (spec.name, spec.command) == (PROXY, PROXY_COMMAND) else 0,
         stop_ms=spec.timing.stop_ms,
         environment={**node_environment, **dict(spec.environment), **own},
         port=port if is_service or spec.needs_port or port else None,

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.api.views import Finding
 from loggos.fleet.api.workload_rows import WorkloadRows
+from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED
 from loggos.fleet.table_rows import Cause, Exit, RolloutState, RunState, Task, TaskState
 from loggos.fleet.workloads import READY_TCP, WorkloadSpec
 from loggos.host.signals import describe_exit_code
@@ -198,6 +199,10 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
     match exit.cause:
         case Cause.STOPPED:
             return None
+        case Cause.EXITED if exit.detail.startswith(DISK_LIMIT_EXCEEDED):
+            kind = "out_of_disk"
+            what = f"It was killed at its disk limit of {spec.resources.disk_mib:,} MiB."
+            advice = "Raise `disk`, or make the program keep less in its directory and in $TMPDIR."
         case Cause.EXITED:
             return _of_exit(spec, task, exit)
         case Cause.NOT_STARTED:

@@ -31,7 +31,8 @@ def settings_of(spec: WorkloadSpec, next_run: str = "") -> Iterator[tuple[str, s
     resources = spec.resources
     quota = f" (at most {resources.cpu_limit_milli / 1000:g})" if resources.cpu_limit_milli else ""
     gpus = f", {resources.gpus} GPU{'s' * (resources.gpus > 1)}" if resources.gpus else ""
-    yield "resources", f"{resources.cpu_milli / 1000:g} cores{quota}, {resources.memory_mib:,} MiB{gpus}"
+    disk = f", {resources.disk_mib:,} MiB of disk" if resources.disk_mib else ""
+    yield "resources", f"{resources.cpu_milli / 1000:g} cores{quota}, {resources.memory_mib:,} MiB{disk}{gpus}"
     yield "placement", ", ".join(filter(None, _placement(spec)))
     if (scaling := spec.autoscale) is not None:
         target = f"{scaling.target / (1000 if scaling.signal is Signal.CPU else 1):g} {_UNITS[scaling.signal]}"

@@ -23,7 +23,8 @@ from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.workload import default_proxy
 from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.handlers.workloads import RejectedKeyError
-from loggos.fleet.workloads import PROXY, QueueSpec, SecretRef, WorkloadSpec
+from loggos.fleet.workloads import DISK_LEVEL, PROXY, QueueSpec, SecretRef, WorkloadSpec
+from loggos.node.feature_levels import level_not_active_error
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.context import AgentContext
@@ -165,6 +166,8 @@ class WorkloadApi:
         for spec in specs[:APPLY_SPECS_MAX]:  # more are rejected below, and a schedule may take long to check
             if spec.cron and (problem := check_cron(spec.cron, spec.zone)):
                 refusals.append(Refusal(spec.name, "cron", problem))
+            if spec.resources.disk_mib and (level := self._context.log.level) < DISK_LEVEL:
+                refusals.append(Refusal(spec.name, "disk", str(level_not_active_error("a disk limit", DISK_LEVEL, level))))
         if refusals:
             return Submission(refusals=tuple(refusals))
         try:

@@ -92,9 +92,10 @@ def _resources(resources: Resources) -> Manifest:
     """Return the requests and the limits. As in the fleet, CPU has a limit only if one was asked for (kubernetes#67577)."""
     memory = f"{resources.memory_mib}Mi"
     cpu_limit = f"{resources.cpu_limit_milli}m" if resources.cpu_limit_milli else None
+    disk = f"{resources.disk_mib}Mi" if resources.disk_mib else None
     return {
         "requests": {"cpu": f"{resources.cpu_milli}m", "memory": memory},
-        "limits": {"cpu": cpu_limit, "memory": memory, "nvidia.com/gpu": resources.gpus or None},
+        "limits": {"cpu": cpu_limit, "memory": memory, "ephemeral-storage": disk, "nvidia.com/gpu": resources.gpus or None},
     }
 
 

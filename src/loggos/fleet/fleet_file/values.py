@@ -94,15 +94,20 @@ def parse_cpu(value: object, milli_max: int = CPU_MILLI_MAX) -> int:
     return round(milli)
 
 
-def parse_memory(value: object, mib_max: int = MEMORY_MIB_MAX) -> int:
+def parse_memory(value: object, mib_max: int = MEMORY_MIB_MAX, what: str = "memory") -> int:
     """Convert a size, such as "256MiB" or "1.5GB", to MiB, rounded up. MB and GB are decimal; M, Mi, G and Gi are binary."""
     found = _AMOUNT.fullmatch(str(value).strip().lower())
     if found is None or found[2] not in _UNIT_BYTES:
-        raise InputError(f'{shown(value)} is not an amount of memory: write a number and a unit, such as "256MiB" or "2GiB"')
+        raise InputError(f'{shown(value)} is not an amount of {what}: write a number and a unit, such as "256MiB" or "2GiB"')
     mib: int = ceil(Fraction(found[1]) * _UNIT_BYTES[found[2]] / (1 << 20))
     if not MEMORY_MIB_MIN <= mib <= mib_max:
-        raise InputError(f"{shown(value)} is an impossible amount of memory: use {MEMORY_MIB_MIN}MiB to {mib_max >> 20:,}TiB")
+        raise InputError(f"{shown(value)} is an impossible amount of {what}: use {MEMORY_MIB_MIN}MiB to {mib_max >> 20:,}TiB")
     return mib
+
+
+def parse_disk(value: object) -> int:
+    """Convert an amount of disk space to MiB, as `parse_memory` does."""
+    return parse_memory(value, what="disk space")
 
 
 def parse_duration(value: object) -> int:

@@ -11,14 +11,26 @@ from loggos.fleet.bounds import COMMAND_ROWS_MAX, COUNT_MAX, GPUS_MAX, LEASE_MS_
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_memory, parse_name, parse_word
-from loggos.fleet.workloads import PROXY, READY_TCP, Autoscale, Kind, Pairs, Resources, SecretRef, Signal, Timing, WorkloadSpec
+from loggos.fleet.workloads import (
+    PROXY,
+    PROXY_COMMAND,
+    READY_TCP,
+    Autoscale,
+    Kind,
+    Pairs,
+    Resources,
+    SecretRef,
+    Signal,
+    Timing,
+    WorkloadSpec,
+)
 
 RETRIES_MAX: Final = 100  # a task that needs more is a service
 PRIORITY_MAX: Final = 1_000_000
 PROCESSES_MAX: Final = 1 << 22  # the most process ids that Linux has
 TARGET_MAX: Final = 10**12  # requests or records per replica: far more than any, and well within 64 bits
 
-_RESOURCE_KEYS: Final = ("cpu", "cpu_limit", "memory", "processes")
+_RESOURCE_KEYS: Final = ("cpu", "cpu_limit", "memory", "disk", "processes")
 _TIMING_KEYS: Final = ("start_timeout", "drain_timeout", "stop_timeout", "replace_after", "lease")
 _PLACEMENT_KEYS: Final = ("queue", "priority", "constraints", "tolerates")
 SHARED_KEYS: Final = (
@@ -116,7 +128,7 @@ def read_proxy(section: Section) -> WorkloadSpec:
         raise section.error(next(iter(tls)), "TLS needs both certificate and key: set each to the name of a secret")
     return replace(
         _read_shared(PROXY, Kind.SERVICE, section),
-        command=("loggos", "proxy"),
+        command=PROXY_COMMAND,
         count=1,
         is_on_every_node=True,
         port=section.integer("port", 1, 65_535, 0),
@@ -169,6 +181,7 @@ def _read_resources(section: Section) -> Resources:
         processes_max=section.integer("processes", 1, PROCESSES_MAX, default.processes_max),
         cpu_limit_milli=limit_milli,
         gpus=section.integer("gpus", 0, GPUS_MAX, 0),
+        disk_mib=section.get("disk", values.parse_disk, 0),
     )
 
 
