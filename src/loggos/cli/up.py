@@ -7,6 +7,8 @@ An error that the user must fix (a port in use, another cluster's directory) sto
 its own files or disk is reported, and the others continue if they form a quorum. A node that dies is reported, and is restarted
 only with --restart. SIGTERM, SIGINT and SIGHUP stop all nodes.
 
+The parent locks the data directory before it changes anything there (up_lock.py).
+
 If the parent is killed, the nodes stop by themselves: each reads a pipe, the lifeline, whose write end only the parent holds.
 The runners of the fleet outlive their nodes, so that a restart keeps the tasks, but they watch the parent too.
 """
@@ -38,6 +40,7 @@ from loggos.cli.engine_choice import choose_engine
 from loggos.cli.local_fleet import end_runner, local_fleet_section
 from loggos.cli.node_process import EXIT_FAILED, EXIT_OK, EXIT_USAGE, make_data_directory, run_node
 from loggos.cli.ports import assign_ports, listen_for_console, local_console_port, with_free_service_ports
+from loggos.cli.up_lock import check_unused, is_locked, lock_data_directory
 from loggos.host.signals import stop_signals
 from loggos.migration.import_record import check_no_unused_import
 from loggos.node.config import NodeConfig, Ports, SecurityConfig, is_host
@@ -199,6 +202,9 @@ class ClusterSupervisor:
         self.options = options
         self.notify = notify
         self._run_node = node
+        self._lock: int | None = None  # the descriptor that holds the lock on the data directory
+        if options.data is not None and not options.ephemeral:
+            check_unused(options.data.resolve())  # first, because the cluster that runs there also makes the ports look busy
         ports = assign_ports(options.host, options.nodes, options.base_port, notify)
         self._temporary = make_temporary_directory(options.data) if options.data is None or options.ephemeral else None
         self.data = self._temporary or (options.data or Path()).resolve()
@@ -214,13 +220,14 @@ class ClusterSupervisor:
     # --- start ---------------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Create the data directory and fork all nodes."""
+        """Create and lock the data directory, and fork all nodes."""
         if (self.data / SECRETS).is_dir() and not self.options.secure:
             raise ConfigError(f"the cluster in {self.data} is secured: add --secure, or name another directory with --data")
         # Before the other nodes write to their directories, which the repeated restore would refuse.
         check_no_unfinished_restore([path.name for path in self.data.glob("node*/*")])
         check_no_unused_import(self.data)
         make_data_directory(self.data)
+        self._lock = lock_data_directory(self.data)
         if self.options.secure:
             from loggos.cli.local_security import create_secrets
 
@@ -265,7 +272,8 @@ class ClusterSupervisor:
         try:
             for number in stop_signals():
                 signal.signal(number, signal.SIG_DFL)
-            for end in (self._lifeline_writer, *(other.pipe for other in self.children if other.pipe >= 0)):
+            assert self._lock is not None
+            for end in (self._lock, self._lifeline_writer, *(other.pipe for other in self.children if other.pipe >= 0)):
                 os.close(end)
             if self._console is not None:
                 self._console.close_sockets()
@@ -470,8 +478,11 @@ class ClusterSupervisor:
                 for child in self.children:
                     self._signal(child, signal.SIGKILL)
             time.sleep(0.01)
-        for child in self.children:
-            end_runner(child.config)
+        if self._lock is not None:
+            for child in self.children:
+                if not is_locked(Path(child.config.data)):  # otherwise `loggos node` has taken the place of a node that died
+                    end_runner(child.config)
+            os.close(self._lock)
         os.close(self._lifeline)
         os.close(self._lifeline_writer)
         if self._temporary is not None:
