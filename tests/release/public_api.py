@@ -1,7 +1,13 @@
-"""Compares the public API (docs/reference/compatibility.md) with every released commit: `python -m tests.release.public_api`."""
+"""Compares the public API with every released commit: `python -m tests.release.public_api`.
+
+A release's API is what docs/reference/compatibility.md lists, what any `__all__` of that release lists, and all public members of
+the modules that its manual names.
+"""
 
 from __future__ import annotations
 
+import ast
+import copy
 import io
 import re
 import subprocess
@@ -17,8 +23,9 @@ from tests.skip_ledger import RELEASES, has_released_commit
 
 ROOT = Path(__file__).resolve().parents[2]
 # Reported by griffe, though old calls work: `acquire(5)` still waits for 5 seconds, and `verdict` takes `load` by position.
-# The defaults of `hosts` are constants with the same text.
+# The defaults of `hosts` are constants with the same text. `TITLE` is a heading in a report.
 COMPATIBLE = {
+    "loggos.planner.report.of_plan.GROWTH_TITLE: ATTRIBUTE_CHANGED_VALUE",
     "loggos.client.cluster.connect(hosts): PARAMETER_CHANGED_DEFAULT",
     "loggos.client.async_cluster.connect_async(hosts): PARAMETER_CHANGED_DEFAULT",
     "loggos.client.distributed_lock.DistributedLock.__init__(hosts): PARAMETER_CHANGED_DEFAULT",
@@ -55,13 +62,30 @@ class SourceTree:
         """Return the definition behind a dotted name, with the modules of its base classes loaded."""
         module_name, _, name = path.rpartition(".")
         module = self.module(module_name)
-        found = module.members.get(name) if module is not None else None
+        if module is None:
+            return None
+        found = module.members.get(name)
+        if found is None:
+            starred = [alias.wildcard for alias in module.members.values() if alias.is_alias and alias.wildcard]
+            return next((self.find(f"{other}.{name}") for other in starred if name in self.exported(other)), None)
         if isinstance(found, griffe.Alias):
             return self.find(found.target_path)
         if isinstance(found, griffe.Class):
             for base in found.bases:
                 self.find(base if isinstance(base, str) else base.canonical_path)
         return found
+
+    def resolve(self, path: str) -> griffe.Object | None:
+        """Like `find`, but also follow an assignment such as `former = present`."""
+        found = self.find(path)
+        if isinstance(found, griffe.Attribute) and isinstance(found.value, griffe.ExprName):
+            return self.find(found.value.canonical_path) or found
+        return found
+
+    def with_export_list(self) -> list[str]:
+        """Return the modules that have an `__all__`."""
+        paths = [path for path, code in self._files.items() if path.endswith(".py") and b"\n__all__" in b"\n" + code]
+        return [path.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in paths]
 
     def exported(self, name: str) -> list[str]:
         module = self.module(name)
@@ -92,6 +116,29 @@ def documented() -> dict[str, list[str]]:
     return {module: re.findall(r"`([^`]+)`", names) for module, names in rows}
 
 
+def released_manual(commit: str) -> str:
+    command = ["git", "-C", str(ROOT), "grep", "-h", "loggos", commit, "--", "README.md", "docs/*.md"]
+    return subprocess.run(command, capture_output=True, check=True, encoding="utf-8").stdout
+
+
+def named_modules(tree: SourceTree, manual: str) -> set[str]:
+    """Return the modules that a manual names or imports, other than as the program of `python -m`."""
+    paths = set(re.findall(r"(?<!-m )\bloggos(?:\.\w+)+", manual))
+    for package, names in re.findall(r"from (loggos[\w.]*) import ([\w, ]+)", manual):
+        paths.update(f"{package}.{name}" for name in re.findall(r"\w+", names))
+    prefixes = {path.rsplit(".", cut)[0] for path in paths for cut in range(path.count(".") + 1)}
+    return {name for name in prefixes if tree.module(name) is not None}
+
+
+def offered(tree: SourceTree, manual: str) -> dict[str, list[str]]:
+    """Return the names that the users of a release could take for public, by module."""
+    names = {module: tree.exported(module) for module in tree.with_export_list()}
+    for module in named_modules(tree, manual):
+        defined = [member for member in tree.module(module).members.values() if not member.is_alias and not member.is_module]
+        names.setdefault(module, []).extend(member.name for member in defined)
+    return {module: [name for name in listed if not name.startswith("_")] for module, listed in names.items()}
+
+
 def public_paths(tree: SourceTree, public: Mapping[str, list[str]]) -> Iterator[str]:
     for module, names in public.items():
         for name in tree.exported(module) if names == ["*"] else names:
@@ -101,11 +148,14 @@ def public_paths(tree: SourceTree, public: Mapping[str, list[str]]) -> Iterator[
 def breaking_changes(old: SourceTree, new: SourceTree, public: Mapping[str, list[str]]) -> list[str]:
     found = set()
     for path in public_paths(old, public):
-        before = old.find(path)
-        after = new.find(path)
+        before = old.resolve(path)
+        after = new.resolve(path)
         if before is not None and after is None:
             found.add(f"{path}: OBJECT_REMOVED")
         elif before is not None:
+            found.update(_changed_fields(before, after))
+            found.update(f"{after.path}({name}): PARAMETER_REMOVED" for name in _lost_keywords(before, after))
+            before = _with_present_keywords(before, after)
             found.update(map(_describe, griffe.find_breaking_changes(_module_of(before), _module_of(after))))
     return sorted(change for change in found - COMPATIBLE if not change.startswith(INTERNAL))
 
@@ -114,6 +164,50 @@ def lost_paths(old: SourceTree, new: SourceTree, public: Mapping[str, list[str]]
     """Return the public names that cannot be imported from the module that defined them."""
     defined = {definition.path for path in public_paths(old, public) if (definition := old.find(path)) is not None}
     return sorted(path for path in defined if new.find(path) is None)
+
+
+def _former_keywords(function: griffe.Object) -> dict[str, str]:
+    """Return the arguments of a function's `@former_keywords`."""
+    calls = [ast.parse(str(each.value), mode="eval").body for each in getattr(function, "decorators", ())]
+    ours = [call for call in calls if isinstance(call, ast.Call) and ast.unparse(call.func) == "former_keywords"]
+    return {keyword.arg: ast.literal_eval(keyword.value) for call in ours for keyword in call.keywords}
+
+
+def _lost_keywords(before: griffe.Object, after: griffe.Object) -> set[str]:
+    return _former_keywords(before).keys() - _former_keywords(after).keys()
+
+
+def _with_present_keywords(before: griffe.Object, after: griffe.Object) -> griffe.Object:
+    """Return a released function with the present names of those arguments whose former names still work."""
+    renamed = _former_keywords(after)
+    if not renamed or not isinstance(before, griffe.Function):
+        return before
+    function = copy.copy(before)
+    function.parameters = griffe.Parameters(
+        *(griffe.Parameter(renamed.get(old.name, old.name), kind=old.kind, default=old.default) for old in before.parameters)
+    )
+    return function
+
+
+def _changed_fields(before: griffe.Object, after: griffe.Object) -> Iterator[str]:
+    """Compare the generated constructors of two records, which griffe does not see."""
+    old = [field.name for field in _fields(before)]
+    for position, field in enumerate(_fields(after) if old else ()):
+        if field.name in old and old.index(field.name) != position:
+            yield f"{after.path}({field.name}): PARAMETER_MOVED"
+        elif field.name not in old and field.value is None:
+            yield f"{after.path}({field.name}): PARAMETER_ADDED_REQUIRED"
+
+
+def _fields(record: griffe.Object) -> list[griffe.Attribute]:
+    """Return the fields of a dataclass, a NamedTuple or a Struct."""
+    if not isinstance(record, griffe.Class):
+        return []
+    declaration = " ".join(map(str, [*record.bases, *(each.value for each in record.decorators)]))
+    if not re.search(r"\b(dataclass|NamedTuple|Struct)\b", declaration):
+        return []
+    attributes = [member for member in record.members.values() if isinstance(member, griffe.Attribute)]
+    return [each for each in attributes if each.annotation and "instance-attribute" in each.labels]
 
 
 def _module_of(definition: griffe.Object) -> griffe.Module:
@@ -145,11 +239,13 @@ def main() -> int:
     if has_released_commit():
         for commit in RELEASES:
             released = released_tree(commit)
-            faults += [f"{change} since {commit}" for change in breaking_changes(released, present, public)]
-            faults += [f"{path}: moved since {commit}; add it to MOVED_MODULES" for path in lost_paths(released, present, public)]
+            for names in public, offered(released, released_manual(commit)):
+                faults += [f"{change} since {commit}" for change in breaking_changes(released, present, names)]
+                lost = lost_paths(released, present, names)
+                faults += [f"{path}: gone since {commit}; if it moved, add it to MOVED_MODULES" for path in lost]
     else:
         print("SKIPPED: the API was not compared with the releases, which are not in this checkout. Run `git fetch --unshallow`.")
-    for fault in faults:
+    for fault in dict.fromkeys(faults):
         print(fault)
     return 1 if faults else 0
 

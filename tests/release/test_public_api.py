@@ -9,13 +9,13 @@ import pytest
 
 import loggos.client
 from loggos.balance.adapters.http import HEADER, verdict
-from loggos.balance.policies import POLICIES
+from loggos.balance.policies import POLICIES, make
 from loggos.base.moved_modules import MOVED_MODULES
 from loggos.fleet.scheduler.fleet import Fleet
 from loggos.fleet.scheduler.node_state import FreeResources
 from loggos.fleet.scheduler.specs import ResourceRequest
 from loggos.jobs.ledger.entries import JobState
-from tests.release.public_api import SourceTree, breaking_changes, documented, lost_paths
+from tests.release.public_api import SourceTree, breaking_changes, documented, lost_paths, offered
 
 
 @pytest.mark.parametrize("old", MOVED_MODULES)
@@ -86,3 +86,45 @@ def test_a_scheduler_runs_with_the_names_of_the_first_release() -> None:
     running = scheduler.Scheduler(scheduler.Policy("best_fit"))
     assert isinstance(running.step([events.JobSubmitted(job)], 0.0), plan.Plan)
     assert isinstance(running.why_pending("j"), plan.Why)
+
+
+def test_renamed_members_and_arguments_work_under_their_former_names() -> None:
+    assert isinstance(make("p2c", dice=random.Random(0)), POLICIES["p2c"])
+    with pytest.raises(TypeError, match="dice is the former name of rng"):
+        make("p2c", dice=random.Random(0), rng=random.Random(0))
+    job = loggos.job(type("words", (), {"map": lambda self, line: [line]}))
+    assert job.named("words.py:words").code == ("words.py:words",)
+    assert job.whole == job.stages
+    planner = import_module("loggos.planner.plan.make")
+    assert planner.make is planner.make_plan
+    assert planner.unreached(needs=[], bad=[]) == {}
+
+
+def changes(old: str, new: str, manual: str = "See `loggos.m`.") -> list[str]:
+    before, after = (SourceTree({"loggos/__init__.py": b"", "loggos/m.py": code.encode()}, {}) for code in (old, new))
+    return [change.removeprefix("loggos.m.") for change in breaking_changes(before, after, offered(before, manual))]
+
+
+@pytest.mark.parametrize("manual", ["`loggos.m`", "`loggos.m.other()`", "from loggos import x, m"])
+def test_the_check_covers_all_members_of_a_module_that_the_manual_names(manual: str) -> None:
+    assert changes("import os\ndef f(): ...\ndef _g(): ...", "", manual) == ["f: OBJECT_REMOVED"]
+
+
+def test_the_check_covers_only_the_exports_of_other_modules() -> None:
+    assert changes("__all__ = ['f']\ndef f(): ...\ndef g(): ...", "", "python -m loggos.m") == ["f: OBJECT_REMOVED"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        ("def f(a=1): ...", "def g(b=1): ...\nf = g", ["g(a): PARAMETER_REMOVED"]),
+        ("def f(a): ...", "@former_keywords(a='b')\ndef g(b): ...\nf = g", []),
+        ("@former_keywords(a='b')\ndef f(b): ...", "def f(b): ...", ["f(a): PARAMETER_REMOVED"]),
+        ("class C:\n @property\n def p(self): ...", "class C: ...", ["C.p: OBJECT_REMOVED"]),
+        ("class C(Struct):\n a: int", "class C(Struct):\n a: int\n b: int = 0", []),
+        ("class C(Struct):\n a: int", "class C(Struct):\n a: int\n b: int", ["C(b): PARAMETER_ADDED_REQUIRED"]),
+        ("@dataclass\nclass C:\n a: int = 0", "@dataclass\nclass C:\n b: int = 0\n a: int = 0", ["C(a): PARAMETER_MOVED"]),
+    ],
+)
+def test_the_check_compares_members_and_arguments(old: str, new: str, expected: list[str]) -> None:
+    assert changes(old, new) == expected

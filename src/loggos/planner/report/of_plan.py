@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from math import isfinite, isnan
 from typing import Final
 
+from loggos.base.former_names import former_keywords
 from loggos.lib.charts.charts import ReferenceLine
 from loggos.planner.maths.availability import downtime_s_per_year
 from loggos.planner.plan.crosschecks import crosschecks
@@ -133,6 +134,7 @@ def growth_section(plan: Plan, outlook: Outlook | None) -> Section:
     return Section(GROWTH_TITLE, growth.describe_schedule(plan, schedule), [plot, growth.schedule_table(plan, schedule)])
 
 
+@former_keywords(coming="expected_load")
 def scenario_table(expected_load: ExpectedLoad, plan: Plan) -> Table:
     """Return a table of the low, middle and high load scenarios: request rate, data size, topic throughput and nodes needed."""
     needed = {need.scenario: str(need.nodes) for need in plan.chosen.needs}
@@ -307,3 +309,19 @@ def refusal_report(answer: Refusal) -> Report:
     tiles = Tiles([("no plan", "satisfies the intent as it stands")])
     first = answer.why[0] if answer.why else "nothing satisfies it"
     return Report(f"No plan for {answer.intent.name}", question(answer.intent), f"None: {first}.", tiles, sections)
+
+
+# The former names, which released programs may use.
+TITLE = GROWTH_TITLE
+alternatives = alternatives_table
+changes = sensitivity_table
+checks = crosscheck_list
+drawn = growth_section
+grounds = assumptions
+partition_words = describe_partitions
+planned = plan_report
+refused = refusal_report
+regret_words = describe_regret
+sentence = answer_text
+why = reason_blocks
+within = interval_suffix
