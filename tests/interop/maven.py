@@ -35,6 +35,11 @@ PROJECT = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 DEPENDENCY = "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
 
 
+def curator(release: str) -> tuple[str, ...]:
+    """Return the libraries of a release of Curator."""
+    return (f"org.apache.curator:curator-recipes:{release}", *CURATOR[1:])
+
+
 @cache
 def class_path(libraries: tuple[str, ...]) -> str | None:
     """Of these libraries and all that they need; None if they cannot be had. Each is `group:artifact:version`."""
@@ -64,5 +69,5 @@ def fetch(libraries: tuple[str, ...], folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    for wanted in (ZOOKEEPER, CURATOR, KAFKA, HADOOP):
+    for wanted in (ZOOKEEPER, CURATOR, curator("5.5.0"), KAFKA, HADOOP):
         print(class_path(wanted))

@@ -68,6 +68,15 @@ def test_properties_follow_javas_syntax():
     assert values == {"a": "1", "b": "2", "c": "x,y", "d:e": "h:1\\", "f": "é😀#", "g": "", "h": "=1"}
 
 
+@pytest.mark.parametrize("lines_with_address", [0, 1, 2])
+def test_client_addresses_are_published_only_if_every_server_line_has_one(tmp_path, lines_with_address):
+    path = write(tmp_path, LOCAL + TWO.replace("\n", ";2181\n", lines_with_address), myid=1)
+    assert load_zoo_cfg(path).config.coordination.publish_client_addresses == (lines_with_address == 2)
+    assert not load_zoo_cfg(
+        path, {"coordination": {"publish_client_addresses": False}}
+    ).config.coordination.publish_client_addresses
+
+
 def test_a_standalone_server_has_zookeepers_defaults(tmp_path):
     config = load_zoo_cfg(write(tmp_path, f"clientPort=2181\ndataLogDir={tmp_path}/fast")).config
     assert (config.id, config.host, config.ports.console, config.data) == (1, "0.0.0.0", 8080, f"{tmp_path}/fast/loggos")
