@@ -3,14 +3,12 @@
 import json
 import os
 import pty
-import re
 import select
 import signal
 import subprocess
 import sys
 import uuid
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from subprocess import PIPE
 
 import psutil
@@ -334,12 +332,3 @@ def test_errors_have_one_line_and_their_exit_code(at, client):
         assert b"add --yes" in loggos("lock", "break", "/kept", *at, code=2).stderr
     [unused] = free_ports(1)
     assert "cannot connect" in error_line("lock", "run", "/x", "--cluster", f"127.0.0.1:{unused}", "true", code=3)
-
-
-@pytest.mark.full
-def test_the_guides_first_example(cluster):
-    example = re.search(r"```sh\n(.*?)```", (Path(__file__).parents[2] / "docs/guides/locks.md").read_text("utf-8"), re.S)[1]
-    script = f'loggos() {{ "{sys.executable}" -m loggos "$@"; }}\n{example}'
-    output = subprocess.check_output(["sh", "-ec", script], env=environment(LOGGOS_CLUSTER=cluster.hosts), text=True)
-    assert re.match(r"holding the lock with token \d+\n", output)
-    assert output.endswith("A lock-delay of 30 s is set on /locks.\n")

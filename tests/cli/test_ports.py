@@ -201,3 +201,11 @@ def test_up_announces_that_kafka_is_not_at_its_standard_port(tmp_path: Path) -> 
     port = reserved_base(1)
     with_free_service_ports([replace(config(tmp_path, zookeeper=2181), services={"streams": {"port": port}})], said.append)
     assert said == [f"port 9092 is in use on {HOST}: the Kafka port of node 1 is {port}"]
+
+
+def test_a_proxy_that_is_not_at_its_standard_port_is_announced(tmp_path: Path) -> None:
+    messages: list[str] = []
+    port = reserved_base(1)
+    services = {"fleet": {"port": port + 1, "proxy_port": port}}
+    with_free_service_ports([replace(config(tmp_path, zookeeper=2181), services=services)], messages.append)
+    assert messages == [f"port 8000 is in use on {HOST}: the fleet proxy port of node 1 is {port}"]

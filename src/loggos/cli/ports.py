@@ -1,8 +1,8 @@
 """Assigns the ports of a local cluster, and checks that a node's ports are free.
 
-With base port P, node i uses P + 10·(i−1) + {0 ZooKeeper, 1 Kafka, 2 WebHDFS, 3 console, 4 peer, 5 replication,
-6 fleet, 7 proxy}. Without a base port, node 1 uses the standard ports (2181, 8080). If a ZooKeeper port is in use, the whole
-cluster moves to another range. If any other port is in use, only that port moves. Every move is announced.
+With base port P, node i uses P + 10·(i−1) + {0 ZooKeeper, 1 Kafka, 2 WebHDFS, 3 console, 4 peer, 5 replication, 6 fleet, 7
+proxy}. Without a base port, node 1 uses the standard ports (2181, 9092, 9870, 8080, 8000). If a ZooKeeper port is in use, the
+whole cluster moves to another range. If any other port is in use, only that port moves. Every move is announced.
 
 The cluster's one web console is at P + 9, or else at 8090.
 
@@ -132,7 +132,8 @@ def with_free_service_ports(configs: Sequence[NodeConfig], notify: Callable[[str
     moved = []
     for config in configs:
         services = {name: dict(section) for name, section in config.services.items()}
-        defaults = service_ports({name: {} for name in services if name != "fleet"})
+        defaults = service_ports({name: {} for name in services})
+        defaults.pop(("fleet", "port"), None)  # clients discover it, so it stays among the node's ten ports
         defaults = defaults if config.ports.zookeeper == STANDARD.zookeeper else {}
         for (section, key), wanted in service_ports(services).items():
             port = wanted

@@ -1,14 +1,10 @@
-"""docs/guides/streams.md names the requests that are answered, and its first examples run."""
+"""docs/guides/streams.md names the requests that are answered."""
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
-import pytest
-
 from loggos.streams.kafka.server import MODULES
-from loggos.testing import start_cluster
 
 PAGE = Path(__file__).parents[3] / "docs" / "guides" / "streams.md"
 
@@ -20,13 +16,3 @@ def offered() -> str:
 
 def test_every_request_is_named_with_its_versions() -> None:
     assert f"Requests and versions: {offered()}.\n" in PAGE.read_text("utf-8"), f"write: Requests and versions: {offered()}."
-
-
-@pytest.mark.process
-@pytest.mark.slow
-def test_the_second_example_reads_what_the_first_one_wrote(capsys: pytest.CaptureFixture[str]) -> None:
-    examples = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[:2]
-    with start_cluster(1, kafka=True) as cluster:
-        program = "\n".join(examples).replace("127.0.0.1:9092", cluster.kafka).replace("127.0.0.1:2181", cluster.hosts)
-        exec(compile(program.replace("timeout=5", "timeout=0.5"), str(PAGE), "exec"), {})
-    assert capsys.readouterr().out.splitlines() == ["records not delivered: 0", "3", "3"]

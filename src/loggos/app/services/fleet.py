@@ -16,7 +16,7 @@ from loggos.fleet.commands import AGENT, FLEET
 from loggos.fleet.config import API, FleetConfig
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.node.config import NodeConfig
+from loggos.node.config import NodeConfig, Ports
 from loggos.node.controller import Controller
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
@@ -84,11 +84,16 @@ class FleetNodeService(ChildService):
 
     @classmethod
     def local_section(cls, first_port: int) -> FleetConfig:
-        """Return the [fleet] configuration for a node of a local cluster, whose ports start at `first_port`."""
+        """Return the [fleet] configuration for a node of a local cluster, whose ports start at `first_port`.
+
+        The first node on the standard ports takes the proxy's port 8000 if that is free.
+        """
+        is_first = first_port == Ports().zookeeper - ports.ZOOKEEPER and ports.is_free("127.0.0.1", FleetConfig().proxy_port)
+        proxy_port = FleetConfig().proxy_port if is_first else first_port + ports.PROXY
         lowest, highest = FleetConfig().task_ports
         ranges = range(lowest, highest, LOCAL_TASK_PORTS)
         first = ranges[first_port // ports.PORTS_PER_NODE % len(ranges)]
-        return FleetConfig(first_port + ports.FLEET, first_port + ports.PROXY, task_ports=(first, first + LOCAL_TASK_PORTS - 1))
+        return FleetConfig(first_port + ports.FLEET, proxy_port, task_ports=(first, first + LOCAL_TASK_PORTS - 1))
 
     @classmethod
     def client_ports(cls, section: FleetConfig) -> dict[str, int]:
