@@ -31,7 +31,7 @@ def upgrade(cluster, number, runner):
 
 
 def wait_until(node, **status):
-    eventually(f"node {node.number}: {status}", lambda: node.status().get("fleet") == status)
+    eventually(f"node {node.number}: {status}", lambda: node.status().get("fleet", {}).items() >= status.items())
 
 
 def test_agents_wait_for_the_upgrade_and_tasks_survive_a_recovery(tmp_path):

@@ -28,6 +28,7 @@ from loggos.protocols.service_watch import ServiceListing, Traffic
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
+    from loggos.client.fleet.service import Watcher
 
 log = logging.getLogger("loggos.proxy")
 T = TypeVar("T")
@@ -108,11 +109,12 @@ def run_proxy(listener: Listener, settings: Settings, source: list[ServiceListin
 
 async def _serve(listener: Listener, settings: Settings, source: list[ServiceListing] | FleetClient) -> None:
     send_heartbeats(asyncio.get_running_loop(), heartbeat_descriptor(os.environ))
+    watcher = None
     async with open_proxy(settings) as proxy:
         if isinstance(source, list):
             proxy.router.update(source)
         else:
-            await _follow(proxy.router, source)  # before listening, since a task counts as ready once it listens
+            watcher = await _follow(proxy.router, source)  # before listening, since a task counts as ready once it listens
         is_stopped = asyncio.Event()
         for number in stop_signals():
             asyncio.get_running_loop().add_signal_handler(number, is_stopped.set)
@@ -121,14 +123,18 @@ async def _serve(listener: Listener, settings: Settings, source: list[ServiceLis
         gc.freeze()  # later collections, which delay requests, skip the imported modules
         await is_stopped.wait()
         await proxy.stop()
+    if watcher is not None:
+        watcher.leave()
 
 
-async def _follow(router: Router, client: FleetClient) -> None:
+async def _follow(router: Router, client: FleetClient) -> Watcher:
     from loggos.client.fleet.service import Watcher
 
     follower = RouterFollower(router)
-    Watcher(client, follower).start()
+    watcher = Watcher(client, follower)
+    watcher.start()
     await follower.first_listing
+    return watcher
 
 
 async def _listen(proxy: Proxy, listener: Listener) -> None:

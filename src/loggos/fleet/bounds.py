@@ -30,6 +30,8 @@ LIST_ITEMS_MAX: Final = 32  # routes, secrets, roles, constraints, or the inputs
 AMOUNT_MAX: Final = 2**40  # of a resource or of milliseconds, so that sums stay within 64 bits
 GPUS_MAX: Final = 64  # of a node; each has a number in `Task.devices`
 
+MOVES_MAX: Final = 4  # of a task that cannot start, to other nodes; each may repeat a build that fails
+RESTART_MS_MAX: Final = 15_000  # a node that is back within this time was only restarted, and no replica moves to it
 LEASE_MS_MIN: Final = 1_000  # two thirds of a lease must span the 300 ms between an agent's heartbeats, with time to spare
 BACKOFF_FIRST_MS: Final = 1_000
 BACKOFF_MAX_MS: Final = 30_000  # so that a service is back within half a minute of a repair

@@ -10,11 +10,12 @@ from typing import Final
 
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
-from loggos.fleet.table_rows import Exit, NodeOffer
+from loggos.fleet.table_rows import Condition, Exit, NodeOffer
 from loggos.fleet.workloads import Pairs, QueueSpec, WorkloadSpec
 
 FLEET: Final = 6  # the state machine's id
 AGENT: Final = "agent"  # the kind of an agent's registration
+CONDITIONS_LEVEL: Final = 6  # the feature level of `Withhold`, `Renew`, rebalancing, and moves after a failed start
 
 
 class Apply(Command, frozen=True, tag=1):
@@ -166,6 +167,24 @@ class Explain(Command, frozen=True, tag=16):
     term: int
     reason: str
     is_promised: bool = False
+
+
+class Withhold(Command, frozen=True, tag=17):
+    """Announces an agent like `Offer`, and why its node takes no tasks until the next `Offer`."""
+
+    node: int
+    epoch: int
+    offer: NodeOffer
+    condition: Condition
+
+
+class Renew(Command, frozen=True, tag=18):
+    """Has a replica replaced by one of the same revision, because something that it was started with has changed."""
+
+    node: int
+    epoch: int
+    task: int
+    reason: str
 
 
 class Admit(Command, frozen=True, tag=20):

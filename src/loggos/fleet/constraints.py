@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from loggos.fleet.table_rows import FleetNode
@@ -33,7 +34,13 @@ def admits(node: FleetNode, spec: WorkloadSpec) -> bool:
 
 def is_open_to(node: FleetNode, spec: WorkloadSpec) -> bool:
     """Return whether a node takes a workload's tasks, if it has room."""
-    return node.is_live and not node.is_draining and admits(node, spec)
+    return node.is_open and admits(node, spec)
+
+
+def candidate_nodes(nodes: Iterable[FleetNode], spec: WorkloadSpec, failed_on: Collection[int] = ()) -> list[FleetNode]:
+    """Return the nodes that take a task if they have room. Those that it has `failed_on` count only if there is no other."""
+    found = [node for node in nodes if is_open_to(node, spec)]
+    return [node for node in found if node.node not in failed_on] or found
 
 
 def _holds(constraint: LabelConstraint, value: str | None) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from loggos.fleet.bounds import NODE_TASKS_MAX
 from loggos.fleet.constraints import is_open_to
@@ -81,13 +81,13 @@ class Room:
         return self._queues[name]
 
 
-def can_restart_gang(tables: FleetTables, run: Run) -> bool:
-    """Return whether all tasks of a gang would fit the nodes that are not draining, once its present tasks had ended."""
+def can_restart_gang(tables: FleetTables, run: Run, avoided: Collection[int] = ()) -> bool:
+    """Return whether all tasks of a gang would fit the open nodes but `avoided`, once its present tasks had ended."""
     spec = tables.spec_of(run)
     room = Room(tables, map(tables.tasks.__getitem__, tables.tasks_by_run.of(run.id)))
     missing = spec.count
     for node in tables.nodes:
-        if is_open_to(node, spec):
+        if is_open_to(node, spec) and node.node not in avoided:
             while missing and not room.obstacle(spec, node):
                 room.take(spec, node, ())
                 missing -= 1

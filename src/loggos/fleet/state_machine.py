@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from loggos.base.events import (
     Event,
     NodeDrainChanged,
+    NodeMaintenanceChanged,
     NodeRemoved,
     NodeReplaced,
     RegistrationFenced,
@@ -23,12 +24,12 @@ from loggos.base.events import (
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import commands
-from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX
+from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_MS_MAX
 from loggos.fleet.controller import commands as decisions
 from loggos.fleet.handlers.secrets import SecretHandlers
 from loggos.fleet.handlers.tasks import TaskHandlers
 from loggos.fleet.handlers.workloads import WorkloadHandlers
-from loggos.fleet.table_rows import FleetNode, NodeMark
+from loggos.fleet.table_rows import FleetNode, NodeMark, TaskState
 
 
 class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
@@ -37,7 +38,7 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
     ID = commands.FLEET
     LEVEL = 5
     EMITS = (TaskAdmitted, TaskEnded)
-    CONSUMES = (RegistrationFenced, NodeDrainChanged, NodeRemoved, NodeReplaced, UserRemoved)
+    CONSUMES = (RegistrationFenced, NodeDrainChanged, NodeMaintenanceChanged, NodeRemoved, NodeReplaced, UserRemoved)
 
     def __init__(self) -> None:
         super().__init__(
@@ -50,6 +51,8 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
                 commands.SetSecret: self._set_secret,
                 commands.RemoveSecret: self._remove_secret,
                 commands.Offer: self._offer,
+                commands.Withhold: self._offer,
+                commands.Renew: self._renew,
                 commands.Adopt: self._adopt,
                 commands.Admit: self._admit,
                 commands.Report: self._report,
@@ -71,7 +74,7 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
             }
         )
 
-    def _offer(self, command: commands.Offer, index: Index, stamps: Stamps) -> int:
+    def _offer(self, command: commands.Offer | commands.Withhold, index: Index, stamps: Stamps) -> int:
         mark = self._mark_of(command.node)
         old = self.nodes.get(command.node)
         if command.node <= 0 or command.epoch <= mark.fenced_epoch or (old is not None and command.epoch < old.epoch):
@@ -81,9 +84,34 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
         if not is_in_range or len(msgspec.msgpack.encode(offer)) > OFFER_BYTES_MAX:
             raise CommandRejectedError(f"node {command.node} offers impossible resources or too many labels: check its [fleet]")
         node = FleetNode(command.node, command.epoch, offer, is_live=True, is_draining=mark.is_draining)
+        node = replace(node, is_in_maintenance=mark.is_in_maintenance)
+        if isinstance(command, commands.Withhold):
+            self._require_conditions_level(stamps)
+            node = replace(node, condition=command.condition)
+            if command.condition.lacks_runner and not self.is_live(command.node, command.epoch):
+                down_ms = old.down_ms if old is not None and old.down_ms else stamps.cluster_ms
+                node = replace(node, is_live=False, awaits_runner=True, down_ms=down_ms)
+        self._put_node(node, index, stamps)
+        return 0
+
+    def _put_node(self, node: FleetNode, index: Index, stamps: Stamps) -> None:
+        """Store a node's row if it differs, with the time from which a hand-over or a rebalancing counts."""
+        old = self.nodes.get(node.node)
+        if old is not None:
+            node = replace(node, changed_ms=old.changed_ms, changed_index=old.changed_index)
+        begins_vacating = node.is_vacating and (old is None or not old.is_vacating)
+        if stamps.level >= commands.CONDITIONS_LEVEL and (begins_vacating or (node.is_open and self._was_absent(old, stamps))):
+            node = replace(node, changed_ms=stamps.cluster_ms, changed_index=int(index))
         if node != old:
             self.nodes.put(node)
-        return 0
+
+    def _was_absent(self, node: FleetNode | None, stamps: Stamps) -> bool:
+        """Return whether other nodes may have taken this one's share. A restart, as for an upgrade, must move nothing."""
+        if node is None or node.is_live:
+            return node is None or not node.is_open
+        if node.is_unavailable or stamps.cluster_ms - node.down_ms > RESTART_MS_MAX:
+            return True
+        return any(task.node == node.node and task.since_ms >= node.down_ms for task in self.tasks_in(TaskState.ENDED))
 
     def handle_event(self, index: Index, stamps: Stamps, event: Event) -> bool:
         """Apply what the cluster says about a node or user, and return whether that changed anything. No task ends here (F1)."""
@@ -92,9 +120,11 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
         if isinstance(event, RegistrationFenced):
             return event.part == commands.AGENT and self.fence(event.node, event.epoch, stamps)
         if isinstance(event, NodeDrainChanged):
-            return self._set_draining(event.node, event.is_draining)
+            return self._set_mark(replace(self._mark_of(event.node), is_draining=event.is_draining), index, stamps)
+        if isinstance(event, NodeMaintenanceChanged):
+            return self._set_mark(replace(self._mark_of(event.node), is_in_maintenance=event.is_in_maintenance), index, stamps)
         assert isinstance(event, NodeRemoved | NodeReplaced)
-        return self._forget_node(event.node)
+        return self._forget_node(event.node, index, stamps)
 
     def fence(self, node: int, epoch: int, stamps: Stamps) -> bool:
         """Reject all further commands of an agent, including an offer that is still on its way."""
@@ -105,20 +135,21 @@ class FleetStateMachine(WorkloadHandlers, TaskHandlers, SecretHandlers):
         row = self.nodes.get(node)
         if row is not None and row.is_live and row.epoch <= epoch:
             self.nodes.put(replace(row, is_live=False, down_ms=stamps.cluster_ms))
+        elif row is not None and row.awaits_runner and row.epoch <= epoch:
+            self.nodes.put(replace(row, awaits_runner=False))
         return True
 
-    def _set_draining(self, node: int, is_draining: bool) -> bool:
-        mark = self._mark_of(node)
-        if mark.is_draining == is_draining:
+    def _set_mark(self, mark: NodeMark, index: Index, stamps: Stamps) -> bool:
+        if mark == self._mark_of(mark.node):
             return False
-        self.marks.put(replace(mark, is_draining=is_draining))
-        if node in self.nodes:
-            self.nodes.put(replace(self.nodes[node], is_draining=is_draining))
+        self.marks.put(mark)
+        if (row := self.nodes.get(mark.node)) is not None:
+            self._put_node(replace(row, is_draining=mark.is_draining, is_in_maintenance=mark.is_in_maintenance), index, stamps)
         return True
 
-    def _forget_node(self, node: int) -> bool:
+    def _forget_node(self, node: int, index: Index, stamps: Stamps) -> bool:
         """Drop a machine that is gone. It may still be running, so its exclusive tasks are lost only after their lease."""
-        was_draining = self._set_draining(node, False)
+        was_draining = self._set_mark(replace(self._mark_of(node), is_draining=False), index, stamps)
         if node not in self.nodes:
             return was_draining
         self.nodes.drop(node)

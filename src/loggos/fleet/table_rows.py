@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -23,6 +24,29 @@ class NodeOffer(Record, frozen=True):
     proxy_port: int = 0
 
 
+class Condition(IntEnum):
+    """Why a node takes no tasks, according to its agent."""
+
+    HEALTHY = 0
+    STOPPING = 1  # its runner got SIGTERM, as when the machine shuts down
+    LOW_DISK = 2
+    RUNNER_ABSENT = 3
+    RUNNER_HUNG = 4
+
+    @property
+    def lacks_runner(self) -> bool:
+        """Whether the agent cannot see the node's tasks."""
+        return self in (Condition.RUNNER_ABSENT, Condition.RUNNER_HUNG)
+
+
+_CONDITIONS: Final = {
+    Condition.STOPPING: "shutting down",
+    Condition.LOW_DISK: "short of disk space",
+    Condition.RUNNER_ABSENT: "without a runner",
+    Condition.RUNNER_HUNG: "blocked by a hung runner",
+}
+
+
 class FleetNode(Record, frozen=True):
     """A node that runs tasks. `epoch` is that of its latest agent's registration."""
 
@@ -32,6 +56,40 @@ class FleetNode(Record, frozen=True):
     is_live: bool = False
     down_ms: int = 0  # when its agent was fenced
     is_draining: bool = False
+    is_in_maintenance: bool = False
+    condition: Condition = Condition.HEALTHY  # the last that was reported, also while the node is down
+    awaits_runner: bool = False  # it has an agent, which is not live because it has never reached the runner
+    changed_ms: int = 0  # when it last began to be vacated, or returned from an absence that was more than a restart
+    changed_index: int = 0
+
+    @property
+    def is_unavailable(self) -> bool:
+        """Whether it takes no tasks for a known reason that is expected to pass."""
+        return self.is_in_maintenance or self.condition is not Condition.HEALTHY
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it takes tasks."""
+        return self.is_live and not self.is_draining and not self.is_unavailable
+
+    @property
+    def is_vacating(self) -> bool:
+        """Whether its tasks must end soon, even those that fit nowhere else."""
+        return self.is_in_maintenance or self.condition is Condition.STOPPING
+
+    @property
+    def sees_tasks(self) -> bool:
+        """Whether the rows of its tasks follow what the tasks do."""
+        return self.is_live and not self.condition.lacks_runner
+
+    @property
+    def why_closed(self) -> str:
+        """Why it takes no tasks, in words that can follow "node 1 is", or ""."""
+        if self.is_in_maintenance and not self.condition.lacks_runner:
+            return "in maintenance"
+        if not self.is_live and not self.awaits_runner:
+            return "down"
+        return _CONDITIONS.get(self.condition, "draining" if self.is_draining else "")
 
 
 class NodeMark(Record, frozen=True):
@@ -40,6 +98,7 @@ class NodeMark(Record, frozen=True):
     node: int
     fenced_epoch: int = 0  # of the last of its agents that was fenced
     is_draining: bool = False
+    is_in_maintenance: bool = False
 
 
 class RolloutState(IntEnum):
@@ -71,6 +130,7 @@ class Workload(Record, frozen=True):
     retry_ms: int = 0  # no replica is created before this time
     idle_ms: int = 0  # since when a temporary workload has had nothing to run, or 0
     stable_replicas: int = 0  # `replicas` when it last left the revision `stable`
+    failed_on: tuple[int, ...] = ()  # the nodes that could not start a replica since one last got ready
 
 
 class Revision(Record, frozen=True):
@@ -183,6 +243,9 @@ class Task(Record, frozen=True):
     is_evicted: bool = False
     is_orphaned: bool = False  # its node was removed or replaced, so no agent may adopt it
     exit_before_stop: Exit | None = None  # if it was stopped while not ready; with `health`, this still says why
+    failed_on: tuple[int, ...] = ()  # the nodes that it avoids, because its predecessors failed there
+    is_node_failure: bool = False  # its end is blamed on its node, so it uses no retry and fails no rollout
+    renewal: str = ""  # why this replica must be replaced by one of the same revision, or ""
 
     @property
     def holds_room(self) -> bool:

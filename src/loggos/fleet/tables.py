@@ -15,6 +15,7 @@ from loggos.base.ids import Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError, TableStateMachine
 from loggos.base.table import Table
 from loggos.fleet.bounds import CHANGES_KEPT, LIST_ITEMS_MAX, clipped
+from loggos.fleet.commands import CONDITIONS_LEVEL
 from loggos.fleet.holdings import Holdings
 from loggos.fleet.table_rows import (
     Change,
@@ -117,6 +118,11 @@ class FleetTables(TableStateMachine):
         row = self.nodes.get(node)
         return row is not None and row.is_live and row.epoch == epoch
 
+    def is_visible(self, task: Task) -> bool:
+        """Return whether a task's row is up to date, because its agent is live and reaches the runner."""
+        node = self.nodes.get(task.node)
+        return node is not None and node.sees_tasks and not self.is_unattended(task)
+
     # --- the rules that keep a singleton single ------------------------------------------------------------------------------
 
     def rival_of(self, name: str, spec: WorkloadSpec, run: int = 0) -> Task | None:
@@ -155,6 +161,10 @@ class FleetTables(TableStateMachine):
         self.changes.put(Change(self._next_id("change"), name, stamps.wall_ms, clipped(what), clipped(user), inputs))
         for change in self.changes_by_workload.of(name)[:-CHANGES_KEPT]:
             self.changes.drop(change)
+
+    def _require_conditions_level(self, stamps: Stamps) -> None:
+        if stamps.level < CONDITIONS_LEVEL:
+            raise CommandRejectedError(f"this needs feature level {CONDITIONS_LEVEL}: upgrade all nodes")
 
     def _require_workload(self, name: str, term: int | None = None) -> Workload:
         workload = self.workloads.get(name)

@@ -11,7 +11,7 @@ from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.commands import Stop
 from loggos.fleet.runner.interface import LastExit, RunnerStatus, RunnerUnavailableError, TaskStatus
 from loggos.fleet.table_rows import Cause, TaskState
-from tests.fleet.machine.world import OFFER, World, batch
+from tests.fleet.machine.world import World, batch
 
 
 class HastyLoop(asyncio.SelectorEventLoop):
@@ -27,8 +27,9 @@ class HastyLoop(asyncio.SelectorEventLoop):
 class Host:
     """One node with one placed task: the agent and the runner that a reconciler needs."""
 
-    def __init__(self, refusals=0):
-        self.world = world = World(1)
+    def __init__(self, refusals=0, nodes=1):
+        self.world = world = World(nodes)
+        self.log, self.is_in_touch = SimpleNamespace(level=world.level), True
         world.apply(batch(command="work"))
         world.control()
         world.place()
@@ -47,6 +48,9 @@ class Host:
         for callback in self.on_change:
             callback()
         return outcome
+
+    async def announce_disks(self):
+        pass
 
     async def catch_up(self):
         return True
@@ -81,7 +85,7 @@ class Host:
 
             clock = SimpleNamespace(monotonic=loop.time, wall_ms=lambda: 1)
             self.env = SimpleNamespace(loop=loop, clock=clock, spawner=SimpleNamespace(spawn=spawn))
-            Reconciler(self, OFFER, None, {}, [step])
+            Reconciler(self, self, None, {}, [step])
             deadline_s = time.monotonic() + 60
             while self.task.state is not state:
                 assert time.monotonic() < deadline_s
@@ -121,6 +125,13 @@ def test_a_failure_that_does_not_pass_ends_the_task_and_is_reported_once():
     host = Host()
     host.run_until(TaskState.ENDED, failing(*[OSError("no route")] * 1_000))
     assert (host.task.exit.cause, host.task.exit.detail) == (Cause.NOT_STARTED, "no route") and host.world.index < 12
+
+
+def test_a_download_that_keeps_failing_is_left_to_another_node_sooner():
+    host = Host(nodes=2)
+    host.run_until(TaskState.ENDED, failing(*[OSError("no route")] * 40))
+    assert host.task.is_node_failure and host.world.open("job")[0].failed_on == (1,)
+    Host(nodes=1).run_until(TaskState.RUNNING, failing(*[OSError("no route")] * 40))
 
 
 def test_a_stop_cancels_a_step_that_hangs():

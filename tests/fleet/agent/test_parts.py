@@ -1,13 +1,14 @@
 """The agent's small parts: its section, its offer, its health checks and its limit on reports."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from loggos.app.services.registry import sections
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.health import NetworkProbe
-from loggos.fleet.agent.offer import Capacity, machine_capacity, node_offer
+from loggos.fleet.agent.offer import Capacity, disk_shortage, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.reports import REPORT_BURST, REPORT_INTERVAL_S, ReportBudget
 from loggos.fleet.config import FleetConfig
 from loggos.node.config import from_dict
@@ -52,11 +53,36 @@ def test_a_node_offers_its_machine_less_a_reservation_unless_it_is_configured():
         ),
     ],
 )
-def test_the_limits_of_every_cgroup_above_the_node_count(tmp_path, membership, files):
-    for name, text in {**files, "membership": membership}.items():
+def test_the_limits_of_every_cgroup_above_the_runner_count(tmp_path, membership, files):
+    for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n")
-    assert machine_capacity(tmp_path, tmp_path / "membership") == Capacity(500, 64)
+    assert machine_capacity(membership, tmp_path) == Capacity(500, 64)
+
+
+def test_a_limit_on_the_nodes_unit_does_not_count(tmp_path):
+    (tmp_path / "system.slice/loggos.service").mkdir(parents=True)
+    (tmp_path / "system.slice/memory.max").write_text(str(128 << 20))
+    (tmp_path / "system.slice/loggos.service/memory.max").write_text(str(64 << 20))
+    (tmp_path / "node").write_text("0::/system.slice/loggos.service\n")
+    for membership in "0::/system.slice/loggos-runner.service", own_membership(of_parents=True, source=tmp_path / "node"):
+        assert machine_capacity(membership, tmp_path).memory_mib == 128
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "size_mib", "inodes", "was_short", "shortage"),
+    [
+        (300, 10_000, 9_000, False, "/d has 300 MiB free"),
+        (350, 10_000, 9_000, False, ""),
+        (350, 10_000, 9_000, True, "/d has 350 MiB free"),
+        (400, 10_000, 9_000, True, ""),
+        (150, 200, 9_000, False, ""),
+        (900, 10_000, 10, False, "/d has 10 inodes free"),
+    ],
+)
+def test_when_a_disk_is_short(free_mib, size_mib, inodes, was_short, shortage):
+    volume = SimpleNamespace(f_frsize=1 << 20, f_bavail=free_mib, f_blocks=size_mib, f_favail=inodes, f_files=100_000)
+    assert disk_shortage(["/d"], was_short, lambda _: volume) == shortage
 
 
 def test_a_task_that_flaps_is_reported_at_a_bounded_rate():

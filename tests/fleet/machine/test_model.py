@@ -7,15 +7,15 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from loggos.base.events import NodeDrainChanged, NodeRemoved, NodeReplaced
+from loggos.base.events import NodeDrainChanged, NodeMaintenanceChanged, NodeRemoved, NodeReplaced
 from loggos.base.state_machine import Command
 from loggos.base.steps import run_steps
-from loggos.fleet.commands import Apply, Evict, Revert, Scale, StartRun, Stop
+from loggos.fleet.commands import Apply, Evict, Renew, Revert, Scale, StartRun, Stop
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import RolloutState, RunState, Task
+from loggos.fleet.table_rows import Condition, RolloutState, RunState, Task
 from loggos.fleet.workloads import Kind, WorkloadSpec
-from tests.fleet.machine.world import TIMING, Host, World, batch, service
+from tests.fleet.machine.world import ENDINGS, TIMING, Host, World, batch, service
 
 NAMES = ("a", "b", "job")
 
@@ -45,15 +45,17 @@ class Storm(World):
         choices: list[Command] = [Apply((self.spec(name),))] * 5
         choices += [Revert(name), Scale(name, self.random.randrange(4)), Stop(name, self.random.random() < 0.5), StartRun(name)]
         choices += [Evict(task.node, task.epoch, task.id, task.term, "urgent") for task in self.open(name)[:1]]
+        choices += [Renew(task.node, task.epoch, task.id, "another CA") for task in self.open(name)[:1]]
         self.propose(self.random.choice(choices))
 
     def break_something(self) -> None:
         node = self.random.choice(list(self.hosts))
         host = self.hosts[node]
-        fault = self.random.randrange(12)
+        fault = self.random.randrange(16)
         if fault < 3:
             self.silence(node)
         elif fault < 7:
+            host.adopts = True
             self.join(node)
         elif fault < 9:
             self.event(NodeDrainChanged(node, is_draining=self.random.random() < 0.4))
@@ -64,6 +66,12 @@ class Storm(World):
             self.event(self.random.choice((NodeRemoved(node), NodeReplaced(node))))
             self.abandoned.append(host)
             self.hosts[node] = Host(node)
+        elif fault < 13 and host.epoch:
+            self.report(node, self.random.choice(list(Condition)))
+        elif fault == 13:
+            self.event(NodeMaintenanceChanged(node, self.random.random() < 0.4))
+        elif fault == 14:
+            host.failure = None if host.failure else ENDINGS["missing"]
         else:
             host.releases = not host.releases
 
@@ -82,7 +90,9 @@ class Storm(World):
 
     def calm(self) -> None:
         for node, host in self.hosts.items():
-            host.releases = True
+            host.releases = host.adopts = True
+            host.failure = None
+            self.event(NodeMaintenanceChanged(node, False))
             self.join(node)
             self.event(NodeDrainChanged(node, is_draining=False))
         self.propose(Stop("job"))

@@ -95,7 +95,7 @@ def test_a_bad_revision_is_reverted_while_the_old_one_serves(fields: dict[str, A
 
 def test_a_revert_skips_a_revision_that_failed() -> None:
     world = started()
-    world.apply(service(command="missing", count=3), ticks=5)
+    world.apply(service(command="missing", count=3), ticks=7)
     world.apply(service(command="serve 3", count=3), ticks=20)
     assert world.do(Revert("api")) == 1
     assert roll(world) == (3, 4) and revisions(world) == [1, 1, 1]
@@ -402,7 +402,7 @@ def test_a_revert_ends_although_a_restored_replica_stays_unready() -> None:
     """Otherwise the autoscaler would wait for ever, just when the service is overloaded (argo-rollouts#2109)."""
     world = started(count=2)
     overload(world)
-    world.apply(service(command="missing", count=2), ticks=5)
+    world.apply(service(command="missing", count=2), ticks=7)
     assert world.workload().rollout is RolloutState.REVERTING
     world.run(20)
     workload = world.workload()
@@ -415,7 +415,7 @@ def test_a_rollout_keeps_an_unready_replica_from_before_a_change_of_the_count() 
     world = started(count=1)
     world.apply(service(count=2), ticks=3)
     overload(world)
-    world.apply(service(command="missing", count=2), ticks=5)
+    world.apply(service(command="missing", count=2), ticks=7)
     assert [(task.id, task.state) for task in world.open()] == [(1, TaskState.RUNNING), (2, TaskState.RUNNING)]
 
 

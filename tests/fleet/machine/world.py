@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from loggos.base.events import Event, RegistrationFenced
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, Outcome
-from loggos.fleet.commands import AGENT, Adopt, Apply, Assignment, Offer, Place, Release, Report
-from loggos.fleet.constraints import admits
+from loggos.fleet.commands import AGENT, Adopt, Apply, Assignment, Offer, Place, Release, Report, Withhold
+from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.room import Room
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, Exit, NodeOffer, Task, TaskState, Workload
+from loggos.fleet.table_rows import Cause, Condition, Exit, NodeOffer, Task, TaskState, Workload
 from loggos.fleet.workloads import Kind, Resources, Timing, WorkloadSpec
 
 TIMING = Timing(start_ms=20_000, drain_ms=5_000, stop_ms=1_000, replace_ms=18_000, lease_ms=30_000)
@@ -54,9 +54,12 @@ class Host:
     processes: dict[int, Process] = field(default_factory=dict)
     releases: bool = True
     adopts: bool = True
+    failure: Exit | None = None  # with which each task that is placed there ends
 
 
 class World:
+    level = 6
+
     def __init__(
         self, nodes: int = 3, machine: type[FleetStateMachine] = FleetStateMachine, planner: type[FleetPlanner] = FleetPlanner
     ) -> None:
@@ -76,7 +79,7 @@ class World:
 
     def _next(self) -> tuple[Index, Stamps]:
         self.index += 1
-        return Index(self.index), Stamps(WALL_MS + self.now_ms, self.now_ms, 5)
+        return Index(self.index), Stamps(WALL_MS + self.now_ms, self.now_ms, self.level)
 
     def propose(self, command: Command) -> Outcome:
         return self.machine.apply(*self._next(), command.encoded(), True)
@@ -97,6 +100,10 @@ class World:
         self.silence(node)
         self.hosts[node].epoch = self.index + 1
         self.do(Offer(node, self.hosts[node].epoch, offer))
+
+    def report(self, node: int, condition: Condition) -> None:
+        self.hosts[node].adopts = not condition.lacks_runner
+        self.do(Withhold(node, self.hosts[node].epoch, OFFER, condition))
 
     def silence(self, node: int) -> None:
         if epoch := self.hosts[node].epoch:
@@ -132,7 +139,7 @@ class World:
         for task in machine.tasks_in(TaskState.PENDING):
             spec = machine.spec_of(task)
             room = Room(machine)
-            nodes = [node for node in machine.nodes if node.is_live and not node.is_draining and admits(node, spec)]
+            nodes = candidate_nodes(machine.nodes, spec, task.failed_on)
             nodes = [node for node in nodes if task.wanted_node in (0, node.node) and not room.obstacle(spec, node)]
             if nodes:
                 node = min(nodes, key=lambda node: machine.holders_by_node.count(node.node))
@@ -151,6 +158,9 @@ class World:
     def _tend(self, host: Host, task: Task) -> None:
         spec = self.machine.spec_of(task)
         process = host.processes.get(task.id)
+        if host.failure and task.state is TaskState.PLACED:
+            self.do(Report(host.node, host.epoch, task.id, exit=host.failure, has_ended=True))
+            return
         if process is None and task.state is TaskState.PLACED:
             host.processes[task.id] = Process(spec, task.run, self.now_ms + spec.timing.lease_ms * 2 // 3)
             self.do(Report(host.node, host.epoch, task.id, pid=task.id))

@@ -161,7 +161,7 @@ class OffersTooMuch(SimFleet):
     """A node offers more than it has."""
 
     class Broken(SimAgent):
-        def capacity(self) -> Capacity:
+        def capacity(self, runner_cgroups: str) -> Capacity:
             return Capacity(2 * CAPACITY.cpu_milli, CAPACITY.memory_mib)
 
     AGENT_PROCESS = Broken

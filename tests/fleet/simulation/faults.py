@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.commands import AGENT
+from loggos.fleet.runner.settings import HANDOVER_MS
 
 if TYPE_CHECKING:
     from tests.fleet.simulation.node import Site
@@ -31,6 +32,26 @@ def lose_host(run: Run, site: Site, for_s: float) -> None:
     site.runner.crash(loses_files=run.draws.chance(0.5))
     run.proxies[site.node].stop()
     run.undo_after(for_s, run.boot, site)
+
+
+def reboot(run: Run, site: Site, for_s: float) -> None:
+    """The runner gets SIGTERM. Once it has no tasks, or at its deadline, the machine is off for `for_s`."""
+    deadline_s = run.world.loop.time() + HANDOVER_MS / 1000
+
+    def power_off_when_empty() -> None:
+        if site.runner.is_stopping and site.runner.alive() and run.world.loop.time() < deadline_s:
+            run.undo_after(0.5, power_off_when_empty)
+        else:
+            run.cut_short += site.runner.alive()
+            run.undo_after(0.1, lose_host, run, site, for_s)
+
+    site.runner.shut_down()
+    power_off_when_empty()
+
+
+def fill_disk(run: Run, site: Site, for_s: float) -> None:
+    site.runner.is_disk_full = True
+    run.undo_after(for_s, setattr, site.runner, "is_disk_full", False)
 
 
 def hang_agent(run: Run, site: Site, for_s: float) -> None:
@@ -91,5 +112,5 @@ CRASHES: Final = (kill_agent, crash_control, lose_host)
 # By weight. Most of it goes to the faults that leave tasks running where the cluster cannot see them.
 FAULTS: Final[Mapping[Fault, int]] = {
     kill_agent: 2, crash_control: 3, lose_host: 2, hang_agent: 3, pause_control: 2, isolate: 3, part: 1, cut_agent: 1,
-    hang_runner: 1, crash_runner: 1, crash_task: 1, jump_clock: 1,
+    hang_runner: 1, crash_runner: 1, crash_task: 1, jump_clock: 1, reboot: 2, fill_disk: 1,
 }  # fmt: skip

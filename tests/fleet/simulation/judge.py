@@ -85,7 +85,7 @@ class Judge:
             yield f"{workload.name} is {workload.rollout.name}"
         if spec.command[0] != SERVE:
             return  # it had no working revision to go back to
-        open_nodes = [node.node for node in machine.nodes if not node.is_draining]
+        open_nodes = [node.node for node in machine.nodes if not node.is_draining and not node.is_in_maintenance]
         processes = [each for each in self.alive() if each.launch.name == workload.name]
         wanted = len(open_nodes) if spec.is_on_every_node else workload.replicas
         if not len(processes) == len(tasks) == wanted:

@@ -92,8 +92,11 @@ class SimAgent(AgentProcess):
     def create_probe(self) -> Probe:
         return SITES.get()[self.config.id].runner
 
-    def capacity(self) -> Capacity:
+    def capacity(self, runner_cgroups: str) -> Capacity:
         return CAPACITY
+
+    def disk_shortage(self, was_short: bool) -> str:
+        return "full" if SITES.get()[self.config.id].runner.is_disk_full else ""
 
     def task_environment(self) -> dict[str, str]:
         return {}

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Self
 from loggos.app.build import Components
 from loggos.consensus.engine import EngineLimits
 from loggos.consensus.engines import engine_named
+from loggos.fleet.controller.rebalancing import SETTLE_MS
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.table_rows import Task
 from loggos.node.replica import Replica
@@ -83,6 +84,7 @@ class Run(ServiceRun):
     hits: list[str] = field(default_factory=list)
     sites: dict[int, Site] = field(default_factory=dict)
     proxies: dict[int, Proxy] = field(default_factory=dict)
+    cut_short: list[Process] = field(default_factory=list)  # still running when a reboot went ahead
     _aim: Aim | None = None
     _healed_s: float = 0.0
 
@@ -143,11 +145,17 @@ class Run(ServiceRun):
         await self._settle("ending the drain")
 
     async def _restart(self) -> None:
+        await self._rebalance()
         before = self.judge.pids()
         self._inject(crash_control, self.draws.choice(list(self.sites.values())), self.draws.uniform(*RESTART_S))
         await self._settle("a short restart")
         if self.judge.pids() != before:
             self._note([Violation("pid", f"a short restart changed the tasks' pids from {before} to {self.judge.pids()}")])
+
+    async def _rebalance(self) -> None:
+        """Wait until the nodes that have returned have their share."""
+        await asyncio.sleep(1.2 * SETTLE_MS / 1000)
+        await self._settle("rebalancing")
 
     async def _chaos(self) -> None:
         await self.user.apply(REPORT)
@@ -156,6 +164,7 @@ class Run(ServiceRun):
         await asyncio.sleep(self._healed_s - self.world.loop.time())
         for site in self.sites.values():
             await self.user.set_draining(site, False)
+            await self.user.set_maintenance(site, False)
         last_run = max((run.id for run in self.ledger.machine.runs), default=0)
         await self._settle("healing", partial(self.judge.batch_shortfalls, last_run))
         await self.end()

@@ -21,7 +21,7 @@ from loggos.fleet.runner.interface import (
 )
 from loggos.sim.environment.hosts import SimHost
 
-CALL_TIMEOUT_S: Final = 5.0
+CALL_TIMEOUT_S: Final = 8.0
 LATENCY_S: Final = (0.0002, 0.003)
 BACKOFF_S: Final = 0.2
 # The first word of a command says what it does.
@@ -57,6 +57,8 @@ class FakeRunner:
         self._last_pid = 0
         self._polls: list[asyncio.Future[None]] = []
         self._backlog: list[Callable[[], None]] | None = None  # the calls that wait while it hangs
+        self.is_stopping = False
+        self.is_disk_full = False
         self.processes: dict[int, Process] = {}
 
     def alive(self) -> list[Process]:
@@ -80,6 +82,8 @@ class FakeRunner:
 
     async def start(self, launch: Launch) -> None:
         await self._call(lambda: self._start(launch))
+        if self.is_stopping and launch.task not in self.processes:
+            raise RunnerUnavailableError("it is shutting down")
 
     async def renew(self, deadlines_ms: Mapping[int, int]) -> None:
         await self._call(lambda: self._renew(deadlines_ms))
@@ -108,7 +112,8 @@ class FakeRunner:
                 self._backlog.append(arrive)
                 return
             effect()
-            reply.set_result(RunnerStatus(self._version, "polling", tuple(each.status for each in self.processes.values())))
+            tasks = tuple(each.status for each in self.processes.values())
+            reply.set_result(RunnerStatus(self._version, "polling", tasks, is_stopping=self.is_stopping))
 
         self._later(self._draws.uniform(*LATENCY_S), arrive)
         await asyncio.wait([reply], timeout=CALL_TIMEOUT_S)
@@ -117,6 +122,11 @@ class FakeRunner:
         return reply.result()
 
     # --- faults -----------------------------------------------------------------------------------------------------------------
+
+    def shut_down(self) -> None:
+        """Refuse starts, as after SIGTERM. `crash` stands for its exit."""
+        self.is_stopping = True
+        self._changed()
 
     def hang(self) -> None:
         """Answer no call until `resume`. Tasks run on, and their deadlines hold (F6)."""
@@ -130,6 +140,7 @@ class FakeRunner:
     def crash(self, *, loses_files: bool = False) -> None:
         """Lose all tasks and waiting calls. The next runner knows the tasks from their files, unless a power cut took those."""
         self._backlog = None
+        self.is_stopping = False
         for process in self.alive():
             self._end(process, "lost")
         if loses_files:
@@ -143,14 +154,14 @@ class FakeRunner:
     # --- tasks ------------------------------------------------------------------------------------------------------------------
 
     def _start(self, launch: Launch) -> None:
-        if launch.task in self.processes:
+        if launch.task in self.processes or self.is_stopping:
             return
         port = 0 if launch.port is None else launch.port or 12_000 + launch.task
         is_taken = port != 0 and any(each.status.port == port for each in self.alive())
         status = TaskStatus(launch.task, "preparing", port=port)
         process = self.processes[launch.task] = Process(self._node, launch, status, launch.deadline_ms)
         self._observe("started", process)
-        if is_taken or launch.command[0] == MISSING:
+        if is_taken or self.is_disk_full or launch.command[0] == MISSING:
             self._end(process, "not_started")
             return
         self._changed()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -15,7 +15,7 @@ from loggos.base.state_machine import Command
 from loggos.fleet.agent.agent import Agent
 from loggos.fleet.commands import Apply, Revert, Scale, Stop
 from loggos.fleet.workloads import READY_TCP, Kind, Resources, Timing, WorkloadSpec
-from loggos.node.registrations.state_machine import MEMBERS, CancelDrain, Drain, StartDrain
+from loggos.node.registrations.state_machine import MEMBERS, CancelDrain, Drain, SetMaintenance, StartDrain
 from loggos.sim.environment.trace import RandomStream
 from tests.fleet.simulation.node import Site
 from tests.fleet.simulation.runner import CRASH, MISSING, SERVE, STAY_UNREADY, WORK
@@ -56,12 +56,19 @@ class User:
 
     async def set_draining(self, site: Site, is_draining: bool) -> None:
         command = StartDrain(Drain(site.node)) if is_draining else CancelDrain(site.node)
+        await self._repeat(command, lambda: site.ledger.machine.nodes[site.node].is_draining == is_draining)
 
+    async def set_maintenance(self, site: Site, is_on: bool) -> None:
+        await self._repeat(
+            SetMaintenance(site.node, is_on), lambda: site.ledger.machine.nodes[site.node].is_in_maintenance == is_on
+        )
+
+    async def _repeat(self, command: Command, is_done: Callable[[], bool]) -> None:
         async def send(agent: Agent) -> None:
             with suppress(NotReadyError, OverloadedError):
                 agent.log.propose(MEMBERS, command.encoded())
 
-        while site.ledger.machine.nodes[site.node].is_draining != is_draining:
+        while not is_done():
             if api := self._draws.choice(self._sites).api:
                 await api.call(partial(send, api.agent), ANSWER_S)
             await asyncio.sleep(0.2)
@@ -69,7 +76,7 @@ class User:
     async def change_something(self) -> None:
         draws = self._draws
         service = draws.choice(SERVICES)
-        match draws.randrange(9):
+        match draws.randrange(10):
             case 0 | 1:
                 await self.apply(service)
             case 2:
@@ -86,6 +93,9 @@ class User:
                     await self.apply(stopped)
             case 7:
                 await self.propose(Revert(service.name))
+            case 8:
+                site = draws.choice(self._sites)
+                await self.set_maintenance(site, not site.ledger.machine.nodes[site.node].is_in_maintenance)
             case _:
                 site = draws.choice(self._sites)
                 await self.set_draining(site, not site.ledger.machine.nodes[site.node].is_draining)

@@ -22,7 +22,8 @@ from loggos.base.errors import ConfigError
 from loggos.fleet.agent.agent import ZOOKEEPER, Agent
 from loggos.fleet.agent.health import NetworkProbe, Probe
 from loggos.fleet.agent.launch import LaunchStep
-from loggos.fleet.agent.offer import Capacity, machine_capacity, node_offer
+from loggos.fleet.agent.monitor import NodeMonitor
+from loggos.fleet.agent.offer import Capacity, disk_shortage, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.config import API
 from loggos.fleet.runner.interface import Runner
@@ -59,8 +60,8 @@ class AgentProcess(NodeChild):
         registration = self.register(log, now_ms=runner.now_ms)  # so that heartbeats can renew the runner's deadlines (F4)
         self.security = self.secure(log)
         agent = Agent(config, section, self.env, log, machine, self.members, self.security.access, runner, registration)
-        offer = node_offer(config, section, self.capacity())
-        self.RECONCILER(agent, offer, self.create_probe(), self.task_environment(), self.launch_steps(agent))
+        monitor = NodeMonitor(agent, lambda cgroups: node_offer(config, section, self.capacity(cgroups)), self.disk_shortage)
+        self.RECONCILER(agent, monitor, self.create_probe(), self.task_environment(), self.launch_steps(agent))
         components = self.components(agent)
         components += self.host_components(agent, components)
         routes = {name: route for component in components for name, route in getattr(component, "routes", {}).items()}
@@ -147,9 +148,13 @@ class AgentProcess(NodeChild):
         """Return the health check, which connects to the address on which tasks listen."""
         return NetworkProbe(_LOOPBACK_OF.get(self.config.host, self.config.host))
 
-    def capacity(self) -> Capacity:
-        """Return the CPU and the memory of the node's machine."""
-        return machine_capacity()
+    def capacity(self, runner_cgroups: str) -> Capacity:
+        """Return the CPU and the memory that the runner may use. An external one that names no cgroups counts as a sibling."""
+        return machine_capacity(runner_cgroups or own_membership(of_parents=self.section.runner == "external"))
+
+    def disk_shortage(self, was_short: bool) -> str:
+        """Return which of the node's directories has too little space for further tasks, or ""."""
+        return disk_shortage((self.section.directory, self.config.data), was_short)
 
     def task_environment(self) -> dict[str, str]:
         """Return the variables that all tasks get. On their PATH, `python` and `loggos` are the node's."""

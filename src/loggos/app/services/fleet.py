@@ -74,9 +74,12 @@ class FleetNodeService(ChildService):
         config = self.context.config
         if self.NAME not in config.services:
             return {}
-        if waits_for := self._waits_for():
-            return {"fleet": {"waits_for": waits_for}}
-        return {"fleet": {"limits": cast(FleetStateMachine, self.machine).nodes[config.id].offer.limits}}
+        row = cast(FleetStateMachine, self.machine).nodes.get(config.id)
+        waits_for = self._waits_for()
+        status: dict[str, Any] = {"waits_for": waits_for} if waits_for or row is None else {"limits": row.offer.limits}
+        if row is not None and row.is_unavailable and (row.is_live or row.awaits_runner):
+            status |= {"unavailable": row.why_closed, "lacks_runner": row.condition.lacks_runner}
+        return {"fleet": status}
 
     async def stop(self) -> None:
         """Stop the controller."""

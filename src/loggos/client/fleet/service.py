@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 HOLDING_WAIT_MS: Final = 200  # a poll while a drain waits for this watcher, which can report only between polls
 TRAFFIC_WAIT_MS: Final = 1_000  # a poll while the counters change
 REPLY_S: Final = 3.0  # after the end of a poll, until the agent counts as unreachable
+LEAVE_S: Final = 1.0  # for the last call of a process that is exiting
 RETRY_S: Final = 1.0  # between attempts while no agent is usable; an agent that has started waits three times as long
 
 
@@ -59,6 +60,7 @@ class Watcher:
         self._sequence = 0
         self._listing = Listing(0, ())
         self._traffic: dict[str, Traffic] = {}
+        self._agents: list[str] = []  # the one that replied last is first; during a call, the client has it last
         self._failures = 0  # consecutive ones
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"loggos watcher {service}".strip(), daemon=True)
@@ -70,6 +72,18 @@ class Watcher:
     def stop(self) -> None:
         """End the thread after its present poll, and after the follower's last request. This does not wait."""
         self._stop.set()
+
+    def leave(self) -> None:
+        """Stop, and report at once that the follower has no requests, so that no drain waits for a process that has exited."""
+        self.stop()
+        thread = threading.Thread(target=self._send_leave, daemon=True)  # connecting to agents that are down can take long
+        thread.start()
+        thread.join(LEAVE_S)
+
+    def _send_leave(self) -> None:
+        with suppress(LoggosError), self._client.copy() as client:
+            client.agents = self._agents
+            client.call(WATCH_ROUTE, watcher=self._id, sequence=self._sequence + 2, is_leaving=True)
 
     def _run(self) -> None:
         with self._client:
@@ -132,6 +146,7 @@ class Watcher:
             wait_ms=wait_ms,
             **arguments,
         )
+        self._agents = list(self._client.agents)
         return _decode_listing(reply, self._client)
 
 

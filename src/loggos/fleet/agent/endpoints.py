@@ -202,7 +202,7 @@ class Endpoints:
             if task.state not in _LISTED or not task.port or node is None:
                 continue
             address = join_address(node.offer.host, task.port)
-            replicas.append(Replica(address, task.id, task.is_published, is_silent=not node.is_live))
+            replicas.append(Replica(address, task.id, task.is_published, is_silent=not node.sees_tasks))
             if task.is_published:  # an earlier revision keeps its routes for as long as it serves
                 routes.update(dict.fromkeys(machine.spec_of(task).routes))
         proxy = machine.workloads.get(PROXY)

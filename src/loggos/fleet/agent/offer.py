@@ -1,9 +1,9 @@
-"""Works out what a node offers to tasks: its machine or cgroup, less a reservation for the node itself (safety rule F10)."""
+"""Works out what a node offers to tasks: its machine or its runner's cgroup, less a reservation (safety rule F10)."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -15,6 +15,9 @@ from loggos.node.config import NodeConfig
 RESERVED_CPU_MILLI: Final = 500  # for the node's own processes, but at most a quarter of the machine
 RESERVED_MEMORY_MIB: Final = 1024  # likewise
 _RESERVED_SHARE_MAX: Final = 4
+FREE_BYTES_MIN: Final = 320 << 20  # for a node to take tasks, or half of a smaller volume; unpacking code leaves 256 MiB free
+FREE_INODES_MIN: Final = 5_000  # likewise; a small Python environment has as many files
+RECOVERY_FACTOR: Final = 1.25  # a disk that was short needs this much more, so that the node does not flap
 
 
 class Capacity(NamedTuple):
@@ -31,12 +34,22 @@ class Capacity(NamedTuple):
         )
 
 
-def machine_capacity(cgroups: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")) -> Capacity:
-    """Return the CPU and the memory that this process may use: the machine's, or less if a cgroup above it has a limit."""
+def own_membership(*, of_parents: bool = False, source: Path = Path("/proc/self/cgroup")) -> str:
+    """Return the lines that name this process's cgroups, or their parents. They are empty on a system without cgroups."""
+    with suppress(OSError):
+        return "\n".join(line.rpartition("/")[0] if of_parents else line for line in source.read_text().splitlines())
+    return ""
+
+
+def machine_capacity(membership: str = "", cgroups: Path = Path("/sys/fs/cgroup")) -> Capacity:
+    """Return the CPU and the memory that a process may use: the machine's, or less if a cgroup above it has a limit.
+
+    `membership` is the text of its /proc/PID/cgroup, by default that of this process.
+    """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     cpu_milli = [1000 * cores]
     memory_bytes = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for directory in _own_cgroups(cgroups, membership):
+    for directory in _directories(cgroups, membership or own_membership()):
         memory_bytes += _numbers(directory / "memory.max") + _numbers(directory / "memory.limit_in_bytes")
         quota = _numbers(directory / "cpu.max") or _numbers(directory / "cpu.cfs_quota_us", directory / "cpu.cfs_period_us")
         if len(quota) == 2:
@@ -44,13 +57,12 @@ def machine_capacity(cgroups: Path = Path("/sys/fs/cgroup"), membership: Path = 
     return Capacity(min(cpu_milli), min(memory_bytes) >> 20)
 
 
-def _own_cgroups(cgroups: Path, membership: Path) -> Iterator[Path]:
-    """Yield the directories of this process's cgroups and of their ancestors, in version 1 and 2."""
-    with suppress(OSError):
-        for line in membership.read_text().splitlines():
-            _, controllers, path = line.split(":", 2)
-            own = Path(path.lstrip("/"))
-            yield from (cgroups / controllers / each for each in (own, *own.parents))
+def _directories(cgroups: Path, membership: str) -> Iterator[Path]:
+    """Yield the directories of a process's cgroups and of their ancestors, in version 1 and 2."""
+    for line in membership.splitlines():
+        _, controllers, path = line.split(":", 2)
+        own = Path(path.lstrip("/"))
+        yield from (cgroups / controllers / each for each in (own, *own.parents))
 
 
 def _numbers(*files: Path) -> list[int]:
@@ -59,6 +71,20 @@ def _numbers(*files: Path) -> list[int]:
         return [int(word) for file in files for word in file.read_text().split() if word.isdigit() and int(word)]
     except OSError:
         return []
+
+
+def disk_shortage(directories: Iterable[str], was_short: bool, measure: Callable[[str], os.statvfs_result] = os.statvfs) -> str:
+    """Return which of the directories has too little space for further tasks, or ""."""
+    factor = RECOVERY_FACTOR if was_short else 1
+    for directory in directories:
+        with suppress(OSError):  # a start that fails on such a directory names the error, and moves its task
+            volume = measure(directory)
+            free_bytes = volume.f_bavail * volume.f_frsize
+            if free_bytes < factor * min(FREE_BYTES_MIN, volume.f_blocks * volume.f_frsize // 2):
+                return f"{directory} has {free_bytes >> 20} MiB free"
+            if volume.f_favail < factor * min(FREE_INODES_MIN, volume.f_files // 2):
+                return f"{directory} has {volume.f_favail} inodes free"
+    return ""
 
 
 def node_offer(config: NodeConfig, section: FleetConfig, machine: Capacity) -> NodeOffer:

@@ -19,30 +19,27 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from loggos.base.errors import LoggosError
 from loggos.base.state_machine import Command
 from loggos.fleet.agent.health import HealthCheck, Probe
 from loggos.fleet.agent.launch import LaunchError, LaunchStep, first_launch
 from loggos.fleet.agent.leases import TaskLeases
+from loggos.fleet.agent.monitor import RETRY_S, NodeMonitor
 from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_report, report_of
-from loggos.fleet.commands import AGENT, Adopt, Offer, Report
+from loggos.fleet.commands import CONDITIONS_LEVEL, Adopt, Report
 from loggos.fleet.runner.interface import LastExit, Launch, RunnerStatus, RunnerUnavailableError, TaskStatus
-from loggos.fleet.table_rows import NodeOffer, Task, TaskState
+from loggos.fleet.start_failures import is_node_failure
+from loggos.fleet.table_rows import Cause, Exit, Task, TaskState
 from loggos.fleet.workloads import Kind, WorkloadSpec
-from loggos.node.registrations.state_machine import RegistrationState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 logger = logging.getLogger(__name__)
 
-RETRY_S: Final = 1.0  # after a call to the runner or a proposal has failed
-STATUS_WAIT_MS: Final = 5_000  # of one long poll of the runner
 LEASE_WAIT_S: Final = 0.05  # between looks for a confirmed heartbeat, which an exclusive task needs in order to start
 LAUNCH_PATIENCE_S: Final = 300.0  # for how long a launch step is repeated whose failure is passing
-RUNNER_PATIENCE_S: Final = 10.0  # an agent that has lost its runner for this long exits, so that its tasks are replaced
+MOVE_PATIENCE_S: Final = 30.0  # the same, if another node could take the task
 STRAY_PATIENCE_S: Final = 120.0  # for how long a stray holds up other tasks, so that one that cannot be killed does not for ever
 
 Action = Callable[[], Awaitable[None]]
@@ -76,25 +73,24 @@ class Reconciler:
     def __init__(
         self,
         agent: Agent,
-        offer: NodeOffer,
+        monitor: NodeMonitor,
         probe: Probe,
         environment: Mapping[str, str],
         steps: Sequence[LaunchStep],
     ) -> None:
         self.agent = agent
         self.leases = self.LEASES(agent)
-        self._offer = offer
+        self._monitor = monitor
         self._probe = probe
         self._environment = environment
         self._steps = steps
         self._tracked: dict[int, _Tracked] = {}
         self._status: RunnerStatus | None = None  # None if it may be out of date
-        self._has_offered = False
         self._strays_since_s: float | None = None  # since when the runner has had a stray that has not ended
         self._wake = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         agent.on_change.append(self._wake.set)
-        agent.env.spawner.spawn(self._watch_runner(), "watch-runner")
+        monitor.on_runner_change = self._on_runner_change
         agent.env.spawner.spawn(self._run(), "reconcile")
 
     # --- decisions --------------------------------------------------------------------------------------------------------------
@@ -165,26 +161,9 @@ class Reconciler:
 
     # --- passes -----------------------------------------------------------------------------------------------------------------
 
-    async def _watch_runner(self) -> None:
-        clock = self.agent.env.clock
-        version = 0
-        failing_since_s: float | None = None
-        while True:
-            try:
-                status = await self.agent.runner.status(version, 0 if failing_since_s is not None else STATUS_WAIT_MS)
-            except RunnerUnavailableError as error:
-                if failing_since_s is None:
-                    failing_since_s = clock.monotonic()
-                    logger.warning("the runner cannot be reached", {"why": str(error)})
-                elif self._has_offered and clock.monotonic() - failing_since_s > RUNNER_PATIENCE_S:
-                    raise
-                await asyncio.sleep(RETRY_S)
-                continue
-            if status.version != version or failing_since_s is not None:
-                self._status = None
-                self._wake.set()
-            version = status.version
-            failing_since_s = None
+    def _on_runner_change(self) -> None:
+        self._status = None
+        self._wake.set()
 
     async def _run(self) -> None:
         await self.catch_up()
@@ -217,7 +196,6 @@ class Reconciler:
                 tracked.action.add_done_callback(partial(self._on_action_done, tracked))
         specs = {task.id: self.agent.machine.spec_of(task) for task in own.values() if task.id in statuses}
         self.leases.hold({task_id: spec.timing.lease_ms for task_id, spec in specs.items() if spec.is_exclusive})
-        await self._make_offer(status.limits)
 
     async def _fetch_status(self) -> RunnerStatus:
         status = await self.agent.runner.status()
@@ -251,22 +229,6 @@ class Reconciler:
     def _is_offered(self) -> bool:
         return self.agent.machine.is_live(self.agent.config.id, self.agent.epoch)
 
-    async def _make_offer(self, limits: str) -> None:
-        """Propose what the node offers, once for each epoch, and again if a restarted runner enforces limits in another way."""
-        agent = self.agent
-        offer = msgspec.structs.replace(self._offer, limits=limits)
-        registration = agent.members.current(agent.config.id, AGENT, agent.epoch)
-        if registration is None or registration.state is not RegistrationState.LIVE:
-            return
-        if self._is_offered() and agent.machine.nodes[agent.config.id].offer == offer:
-            return
-        self._has_offered = True
-        outcome = await agent.propose(Offer(agent.config.id, agent.epoch, offer))
-        if outcome is None:
-            self._wake_within(RETRY_S)
-        elif not outcome.is_done:
-            logger.warning("the offer was rejected", {"why": outcome.reason})
-
     def _wake_within(self, delay_s: float) -> None:
         loop = self.agent.env.loop
         if self._timer is None or self._timer.when() > loop.time() + delay_s:
@@ -293,6 +255,8 @@ class Reconciler:
         self._wake.set()
 
     async def _propose(self, command: Command, term: int, tracked: _Tracked) -> None:
+        if isinstance(command, Report) and command.exit is not None:
+            await self._monitor.announce_disks()
         outcome = await self.agent.propose(command)
         if outcome is None:
             tracked.reported = None  # the row says whether it took effect
@@ -338,24 +302,33 @@ class Reconciler:
         return deadline_ms if deadline_ms and deadline_ms - self.agent.runner.now_ms() >= lease_ms // 3 else None
 
     async def _prepare(self, task: Task, spec: WorkloadSpec, tracked: _Tracked) -> Launch:
-        """Return a task's launch after all steps. Raises LaunchError if one fails for good, or for LAUNCH_PATIENCE_S."""
+        """Return a task's launch after all steps. Raises LaunchError if one fails for good, or for too long."""
         agent = self.agent
         workload = agent.machine.workloads.get(task.workload)
         count = workload.replicas if workload is not None and spec.kind is Kind.SERVICE else spec.count
         environment = {**self._environment, "LOGGOS_CLUSTER": ",".join(agent.client_addresses())}
         launch = first_launch(task, spec, count, environment, agent.section.proxy_port)
-        give_up_s = agent.env.clock.monotonic() + LAUNCH_PATIENCE_S
+        began_s = agent.env.clock.monotonic()
         for step in self._steps:
             while True:
                 try:
                     launch = await step(task, spec, launch)
                     break
                 except (LoggosError, OSError) as error:
-                    if (isinstance(error, LaunchError) and not error.is_passing) or agent.env.clock.monotonic() > give_up_s:
+                    if (isinstance(error, LaunchError) and not error.is_passing) or self._is_out_of_patience(task, began_s):
                         raise LaunchError(str(error)) from None
                     await self._report_delay(task, str(error), tracked)
                 await asyncio.sleep(RETRY_S)
         return launch
+
+    def _is_out_of_patience(self, task: Task, began_s: float) -> bool:
+        agent = self.agent
+        waited_s = agent.env.clock.monotonic() - began_s
+        if not MOVE_PATIENCE_S < waited_s <= LAUNCH_PATIENCE_S:
+            return waited_s > LAUNCH_PATIENCE_S
+        is_own = task.id in agent.machine.holders_by_node.of(task.node) and self._is_offered()
+        may_move = is_own and agent.log.level >= CONDITIONS_LEVEL and agent.is_in_touch
+        return may_move and is_node_failure(agent.machine, task, Exit(Cause.NOT_STARTED))
 
     async def _report_delay(self, task: Task, why: str, tracked: _Tracked) -> None:
         report = Report(task.node, task.epoch, task.id, health=why[:DETAIL_CHARACTERS_MAX])

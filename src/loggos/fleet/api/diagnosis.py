@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from loggos.fleet.api.views import Finding
 from loggos.fleet.api.workload_rows import WorkloadRows
+from loggos.fleet.constraints import admits
 from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED
-from loggos.fleet.table_rows import Cause, Exit, RolloutState, RunState, Task, TaskState
+from loggos.fleet.table_rows import Cause, Condition, Exit, FleetNode, RolloutState, RunState, Task, TaskState
 from loggos.fleet.workloads import READY_TCP, WorkloadSpec
 from loggos.host.signals import describe_exit_code
 
@@ -35,6 +36,7 @@ _START_FAILURES: Final = (
 # Why a task is pending: words of the scheduler's reason, and the advice.
 _PENDING_ADVICE: Final = (
     (("over its limit", "once the tasks"), ""),  # The reason already says what helps.
+    (("no node takes", "disk space", "runner", "maintenance", "shutting down"), ""),  # The node has a finding of its own.
     (("not tolerated",), "Add the taint to `tolerates`, or remove it from a node's [fleet] section."),
     (("does not hold",), "Loosen `constraints`, or add the label to a node's [fleet] section."),
     (("is in use",), "Only one task on each node can have a fixed `port`: remove it, or run fewer replicas."),
@@ -42,12 +44,18 @@ _PENDING_ADVICE: Final = (
     (("were empty",), "Ask for less `cpu` or `memory`, or add a larger node."),
     (("it waits for",), "Ask for less `cpu` or `memory`, raise `priority`, stop another workload, or add a node."),
 )
+_RUNNER_ADVICE: Final = "Check `systemctl status loggos-runner` on that machine. Its `node.log` has the error."
+_NODE_ADVICE: Final = {
+    Condition.LOW_DISK: "Free some space on that machine. Its `node.log` names the directory.",
+    Condition.RUNNER_ABSENT: _RUNNER_ADVICE,
+    Condition.RUNNER_HUNG: _RUNNER_ADVICE,
+}
 
 
 def diagnose(rows: WorkloadRows, wall_ms: int) -> tuple[Finding, ...]:
     """Return what explains a workload's state at the time `wall_ms`."""
     merged: dict[tuple[str, bool], Finding] = {}
-    for finding in (*_of_workload(rows), *_of_tasks(rows, wall_ms), *_of_schedule(rows, wall_ms)):
+    for finding in (*_of_workload(rows), *_of_tasks(rows, wall_ms), *_of_nodes(rows), *_of_schedule(rows, wall_ms)):
         key = (finding.what, finding.is_problem)
         merged[key] = replace(finding, tasks=(*merged[key].tasks, *finding.tasks)) if key in merged else finding
     return tuple(sorted(merged.values(), key=lambda finding: not finding.is_problem)[:FINDINGS_MAX])
@@ -68,10 +76,20 @@ def _of_workload(rows: WorkloadRows) -> Iterator[Finding]:
     elif rows.is_service and not workload.replicas and not rows.spec.is_on_every_node:
         yield Finding("no_replicas", "It is scaled to 0 replicas.", f"Run `loggos fleet scale {rows.name} 1`.", is_problem=False)
     elif rows.spec.is_on_every_node and not rows.open_nodes():
-        what = "Every node is down, draining, or excluded by its constraints or a taint."
+        what = "Every node is down, draining, unavailable, or excluded by its constraints or a taint."
         yield Finding("no_nodes", what, "Check `constraints` and `tolerates`. `loggos status` shows the nodes.")
     else:
         yield from _of_outdated_run(rows)
+
+
+def _of_nodes(rows: WorkloadRows) -> Iterator[Finding]:
+    """Name the nodes that would take the workload's tasks if they were available."""
+    if rows.workload.is_stopped or not (rows.is_service or rows.live_tasks):
+        return
+    for node in rows.nodes:
+        if node.is_unavailable and admits(node, rows.spec):
+            advice = _NODE_ADVICE.get(node.condition, "") if node.is_live or node.awaits_runner else ""
+            yield Finding("unavailable_node", f"Node {node.node} takes no tasks: it is {node.why_closed}.", advice, False)
 
 
 def _of_outdated_run(rows: WorkloadRows) -> Iterator[Finding]:
@@ -119,6 +137,8 @@ def _of_tasks(rows: WorkloadRows, wall_ms: int) -> Iterator[Finding]:
             yield from _of_live_task(rows, spec, task)
         elif task.exit is not None and (rows.is_service or (run is not None and task.run == run.id)):
             ending = _of_ending(spec, task, task.exit)
+            if ending is not None and task.is_node_failure:
+                ending = replace(ending, advice=f"It was tried again without counting as a failure. Check node {task.node}.")
             is_explained = rows.is_service and task.revision == rows.workload.failed  # with the failed rollout
             is_recent = wall_ms - task.exit.wall_ms < RECENT_MS and not is_explained
             if ending is not None and (is_recent or (task.id in final and not is_explained)):
@@ -133,7 +153,7 @@ def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterato
         advice = next((advice for words, advice in _PENDING_ADVICE if any(word in reason.lower() for word in words)), "")
         yield Finding("pending", f"Pending. {reason}", advice, bool(task.reason), (task.id,))
     elif rows.is_cut_off(task):
-        yield _of_cut_off_task(spec, task)
+        yield _of_cut_off_task(spec, task, rows.node(task.node))
     elif task.state is TaskState.DRAINING:
         what = f"Draining: waiting up to {spec.timing.drain_ms / 1000:g} s for requests to finish."
         yield Finding("draining", what, is_problem=False, tasks=(task.id,))
@@ -144,11 +164,14 @@ def _of_live_task(rows: WorkloadRows, spec: WorkloadSpec, task: Task) -> Iterato
         yield from _of_started_task(rows, spec, task)
 
 
-def _of_cut_off_task(spec: WorkloadSpec, task: Task) -> Finding:
+def _of_cut_off_task(spec: WorkloadSpec, task: Task, node: FleetNode | None) -> Finding:
     """Say what is known of a task without an agent. Its runner outlives the node's process, so it may well be running (F1)."""
     if task.is_orphaned:
         advice = "If that machine still runs, stop its runner."
         return Finding("lost_node", f"Node {task.node} was removed or replaced.", advice, tasks=(task.id,))
+    if node is not None and (node.is_live or node.awaits_runner):
+        what = f"Node {task.node} is {node.why_closed}, so the state of its tasks is unknown."
+        return Finding("silent_runner", what, _RUNNER_ADVICE, tasks=(task.id,))
     known = "may still serve" if task.is_published and not task.run else "may still run"
     until = ", until their lease runs out" if spec.is_exclusive else ""
     wait_s = (spec.timing.lease_ms if spec.is_exclusive else spec.timing.replace_ms) / 1000
@@ -220,7 +243,8 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
             advice = "Check that node's network and load. A longer `lease` tolerates more, but delays a failover."
         case Cause.EVICTED:
             what = f"It was evicted ({exit.detail.rstrip('.')})."
-            advice = "Raise its `priority`, or give its queue a `guaranteed` share."
+            is_preempted = not exit.detail.startswith("node ")
+            advice = "Raise its `priority`, or give its queue a `guaranteed` share." if is_preempted else ""
         case Cause.LOST:
             what = f"It was lost: {exit.detail.rstrip('.') or f'its runner on node {task.node} ended'}."
             advice = "`loggos status` shows whether the node is back."

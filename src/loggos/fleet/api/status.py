@@ -61,7 +61,7 @@ def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
     unknown = sum(rows.is_cut_off(task) and task.id not in replaced for task in published)  # they may still serve
     wanted = 0 if workload.is_stopped else workload.replicas
     if rows.spec.is_on_every_node and not workload.is_stopped:
-        wanted, unknown = len(rows.open_nodes()), 0
+        wanted, unknown = len(rows.open_nodes() | {task.node for task in published if not rows.is_cut_off(task)}), 0
     states = {
         RolloutState.ROLLING: "rolling",
         RolloutState.REVERTING: "reverting",
@@ -72,8 +72,10 @@ def _service_progress(rows: WorkloadRows) -> tuple[str, int, int]:
 
 
 def _surplus(rows: WorkloadRows, wanted: int) -> int:
-    """Return how many replicas have yet to end. Of a service on every node, a silent node keeps its own."""
-    kept = {task.id for task in rows.tasks if rows.spec.is_on_every_node and rows.is_cut_off(task)}
+    """Return how many replicas have yet to end. Of a service on every node, a silent or sick node keeps its own."""
+    unavailable = {node.node for node in rows.nodes if node.is_unavailable}
+    pinned = rows.live_tasks if rows.spec.is_on_every_node else []
+    kept = {task.id for task in pinned if rows.is_cut_off(task) or (task.is_active and task.node in unavailable)}
     current = sum(task.id not in kept for task in rows.current_replicas())
     return len(rows.live_tasks) - len(kept) - min(current, wanted)
 

@@ -76,9 +76,9 @@ class WorkloadRows:
         return {node.node for node in self.nodes if is_open_to(node, self.spec)}
 
     def is_cut_off(self, task: Task) -> bool:
-        """Return whether a task is on a node whose agent does not respond, so that its row may be outdated."""
+        """Return whether a task is on a node whose agent or runner does not respond, so that its row may be outdated."""
         node = self.node(task.node)
-        return task.holds_room and (task.is_orphaned or node is None or not node.is_live)
+        return task.holds_room and (task.is_orphaned or node is None or not node.sees_tasks)
 
 
 def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:

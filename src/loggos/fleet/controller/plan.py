@@ -13,14 +13,16 @@ from typing import Any, Final
 from loggos.base.state_machine import Command
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
 from loggos.fleet.controller.commands import CreateTasks, Doubt, EndDrain, Halt, Prune
+from loggos.fleet.controller.rebalancing import plan_move
 from loggos.fleet.controller.runs import RunPlanner, latest_attempts
 from loggos.fleet.controller.services import ServicePlanner
 from loggos.fleet.controller.step import RECHECK_MS, Step
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Run, RunState, Task, TaskState
+from loggos.fleet.table_rows import FleetNode, Run, RunState, Task, TaskState
 from loggos.fleet.workloads import Kind
 
 ADOPT_MS_MAX: Final = 30_000  # for a live agent to adopt a task that was placed on its node; it normally takes one commit
+WATCHERS_MOVE_MS: Final = 3_000  # for the pools that followed the agent of a node that has shut down to call another one
 ENDED_TASKS_KEPT: Final = 20  # of one workload, so that `logs` and `why` can show them; at least one run's worth
 ENDED_RUNS_KEPT: Final = 20  # of one workload, and as many skipped ones
 TEMPORARY_KEPT_MS: Final = 3_600_000  # after its end, so that its submitter can come back for the result
@@ -37,12 +39,18 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         """Return the commands to propose, and when to plan again. `changed` has the changed keys of each of the tables."""
         commands: list[Command] = []
         wakes_ms = []
+        may_rebalance = bool(changed[self.machine.tables.index(self.machine.nodes)])
         for name in sorted(self.concerned_workloads(changed)):
             if (workload := self.machine.workloads.get(name)) is not None:
                 step = Step(self.machine, workload, now_ms)
                 self.plan_workload(step)
                 commands += step.commands
                 wakes_ms += [] if step.wake_ms is None else [step.wake_ms]
+                may_rebalance |= step.spec.kind is Kind.SERVICE
+        if may_rebalance:
+            move, wake_ms = plan_move(self.machine, now_ms)
+            commands += [] if move is None else [move]
+            wakes_ms += [] if wake_ms is None else [wake_ms]
         created = sum(len(command.tasks) for command in commands if isinstance(command, CreateTasks))
         if self.machine.open_task_count() + created > OPEN_TASKS_MAX:
             wakes_ms.append(now_ms + RECHECK_MS)  # a rejected command changes no row, so nothing else would repeat it
@@ -91,7 +99,7 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         if not task.holds_room:
             return
         if not task.epoch:
-            if task.is_orphaned or not self.machine.nodes[task.node].is_live or step.has_passed(task.since_ms + ADOPT_MS_MAX):
+            if task.is_orphaned or not self.machine.is_visible(task) or step.has_passed(task.since_ms + ADOPT_MS_MAX):
                 step.lose(task)
         elif not task.doubted_ms:
             if self.machine.is_unattended(task):
@@ -110,8 +118,13 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         """
         timing = self.machine.spec_of(task).timing
         holding = (node for node in self.machine.nodes if node.node not in task.released_by)
-        is_held = any(node.is_live or not step.has_passed(node.down_ms + timing.replace_ms) for node in holding)
+        is_held = any(self.may_have_watchers(step, node, timing.replace_ms) for node in holding)
         return not is_held or step.has_passed(task.since_ms + timing.drain_ms)
+
+    def may_have_watchers(self, step: Step, node: FleetNode, replace_ms: int) -> bool:
+        """Return whether a drain waits for a node. One that ended all its tasks before it went down has no proxy."""
+        has_shut_down = node.is_unavailable and not self.machine.holders_by_node.count(node.node)
+        return node.is_live or not step.has_passed(node.down_ms + (WATCHERS_MOVE_MS if has_shut_down else replace_ms))
 
     # --- dropping rows -------------------------------------------------------------------------------------------------------
 

@@ -36,7 +36,7 @@ def has_succeeded(task: Task) -> bool:
 def _failures(task: Task) -> int:
     """Return the number of failed attempts up to and including this one."""
     is_own_end = task.state is TaskState.ENDED and task.exit is not None and task.exit.cause in _OWN_CAUSES
-    return task.failures + (is_own_end and not has_succeeded(task) and not task.stop_reason)
+    return task.failures + (is_own_end and not has_succeeded(task) and not task.stop_reason and not task.is_node_failure)
 
 
 class RunPlanner:
@@ -51,16 +51,17 @@ class RunPlanner:
                 step.end(task, "its run has ended")
         displaced = [task for task in step.tasks if task.is_active and step.is_displaced(task)]
         for position, run in enumerate(runs):
-            self.move_off_draining_nodes(step, run, [task for task in displaced if task.run == run.id])
+            self.evict_displaced(step, run, [task for task in displaced if task.run == run.id])
             self.plan_run(step, run, runs[:position])
 
-    def move_off_draining_nodes(self, step: Step, run: Run, tasks: Sequence[Task]) -> None:
-        """Evict each task if its next attempt, or its whole gang, has somewhere to go. Otherwise it may finish where it is."""
+    def evict_displaced(self, step: Step, run: Run, tasks: Sequence[Task]) -> None:
+        """Evict the tasks. On a node that is only draining, one whose next attempt or gang fits nowhere may finish."""
         spec = step.machine.spec_of(run)
         is_gang_movable = bool(tasks) and spec.is_gang and can_restart_gang(step.machine, run)
         for task in tasks:
-            if is_gang_movable or (not spec.is_gang and step.fits(spec, step.open_nodes(spec), without=task)):
-                step.end(task, f"node {task.node} is draining", is_evicted=True)
+            is_movable = is_gang_movable if spec.is_gang else step.fits(spec, step.open_nodes(spec), without=task)
+            if is_movable or step.must_vacate(task):
+                step.end(task, step.why_displaced(task), is_evicted=True)
             else:
                 step.recheck()
 
@@ -121,6 +122,8 @@ class RunPlanner:
 
 def _retry_ms(task: Task) -> int:
     """Return when a task may be retried. The first loss or eviction costs no delay, but a series of them does."""
+    if task.is_node_failure:
+        return task.since_ms
     failures = _failures(task)
     return task.since_ms + backoff_ms(failures if failures > task.failures else task.attempt - failures)
 

@@ -2,7 +2,10 @@
 
 A replica is *old* if it is of another revision, on a draining node, or overdue on a silent one. All three kinds are replaced in
 the same way: the successor starts first, and the old replica ends once enough others are ready (F3, F8). So is a replica
-that holds up a revert by staying unready.
+that holds up a revert by staying unready, and one whose agent has asked for its renewal.
+
+A node that is shutting down or in maintenance cannot wait for that. Its replicas get their successors all at once, and end
+without one if none is on its way, or at a deadline.
 """
 
 from __future__ import annotations
@@ -14,12 +17,16 @@ from typing import Final
 
 from loggos.fleet.constraints import admits
 from loggos.fleet.controller.commands import FailRollout, FinishRollout, NewTask
+from loggos.fleet.controller.rebalancing import moves_among
 from loggos.fleet.controller.step import Step, describe_exit
-from loggos.fleet.table_rows import Cause, FleetNode, RolloutState, Task, TaskState
+from loggos.fleet.room import Room
+from loggos.fleet.table_rows import Cause, Condition, FleetNode, RolloutState, Task, TaskState
 from loggos.fleet.workloads import PROXY
 
 RESTARTS_MAX: Final = 3  # of a replica during its rollout; a crash loop need not wait for `start_ms` to be reverted
 PREPARE_MS_MAX: Final = 15 * 60_000  # for a node to build an environment, which may compile large packages
+SHUTDOWN_WAIT_MS: Final = 20_000  # for a successor; it leaves 10 s of the runner's HANDOVER_MS for requests to finish
+MAINTENANCE_BUILD_MS: Final = 60_000  # for a successor's environment, on top of its `start_ms`
 _FOR_ROOM: Final = ", and its successor needs its room"
 
 
@@ -42,15 +49,26 @@ class Replicas:
         for task in step.tasks:
             if not task.is_active:
                 self.leaving += [] if step.machine.is_unattended(task) else [task]
-            elif not (self.is_outdated(task) or step.is_displaced(task) or step.is_overdue(task) or self._blocks_revert(task)):
+            elif not (self.is_stale(task) or step.is_displaced(task) or step.is_overdue(task) or self._blocks_revert(task)):
                 self.good.append(task)
             else:
                 (self.useless if self._is_useless(task) else self.old).append(task)
-        self.old.sort(key=lambda task: (not step.is_overdue(task), step.is_serving(task), not step.is_displaced(task)))
+        self.old.sort(
+            key=lambda task: (
+                not step.is_overdue(task),
+                not step.must_vacate(task),
+                step.is_serving(task),
+                not step.is_displaced(task),
+            )
+        )
 
     def is_outdated(self, task: Task) -> bool:
         """Return whether an open task has to be replaced by one of the current revision."""
         return not self._current[task.revision]
+
+    def is_stale(self, task: Task) -> bool:
+        """Return whether a task needs a successor, which may run on the same node."""
+        return self.is_outdated(task) or bool(task.renewal)
 
     def is_blameless(self, task: Task) -> bool:
         """Return whether a replica says nothing about a user's rollout, so that it must not mark a proven revision as failed."""
@@ -69,14 +87,16 @@ class Replicas:
     def _is_useless(self, task: Task) -> bool:
         # An unready replica of the stable revision is kept: it may recover, and the rollout may fail.
         is_unproven = self.is_outdated(task) and not self._proven[task.revision]
-        is_expendable = is_unproven or (self._step.is_displaced(task) and not self._step.spec.is_exclusive)
+        is_expendable = is_unproven or bool(task.renewal) or (self._step.is_displaced(task) and not self._step.spec.is_exclusive)
         return task.state is TaskState.PENDING or (is_expendable and not task.is_ready)
 
     def why_old(self, task: Task) -> str:
         """Return the reason for which an old replica is stopped."""
         if self.is_outdated(task):
             return f"replaced by revision {self._step.workload.revision}"
-        return "it stayed unready during a revert" if self._blocks_revert(task) else f"node {task.node} is draining"
+        if self._blocks_revert(task):
+            return "it stayed unready during a revert"
+        return task.renewal or self._step.why_displaced(task)
 
     @property
     def is_settled(self) -> bool:
@@ -100,6 +120,7 @@ class ServicePlanner:
             return
         for task in replicas.useless:
             step.end(task, replicas.why_old(task))
+        self.end_misdirected(step, replicas)
         if step.spec.is_exclusive:
             self.plan_singleton(step, replicas)
         elif step.spec.is_on_every_node:
@@ -119,7 +140,7 @@ class ServicePlanner:
         nodes = step.open_nodes(step.spec)
         for task in replicas.old:
             is_unwanted = not step.workload.replicas or (bool(nodes) and replicas.is_outdated(task))
-            if is_unwanted or step.fits(step.spec, nodes, without=task):
+            if is_unwanted or step.must_vacate(task) or step.fits(step.spec, nodes, without=task):
                 step.end(task, replicas.why_old(task))
             else:
                 step.recheck()  # it is better off outdated, or on a draining node, than on none
@@ -133,21 +154,25 @@ class ServicePlanner:
     def plan_replicas(self, step: Step, replicas: Replicas) -> None:
         """Keep the wanted number of replicas, with one more while old ones are being replaced."""
         wanted = step.workload.replicas
+        if len(replicas.good) + len(replicas.old) > wanted and (moves := moves_among(replicas.good)):
+            self.finish_move(step, replicas, *moves[0])
+            return
         self.scale_down(step, replicas.good)
         exclusive = [task for task in replicas.old if step.machine.spec_of(task).is_exclusive]
         ending = exclusive or replicas.old[: self.spare_count(step, replicas)]
+        ending += [task for task in replicas.old if step.must_vacate(task) and not self.awaits_successor(step, replicas, task)]
         for task in ending:
             step.end(task, replicas.why_old(task))
 
-        working = [task for task in replicas.old if not step.is_overdue(task)]
+        working = [task for task in replicas.old if not step.is_overdue(task) and not step.must_vacate(task)]
         missing = wanted - len(replicas.good) - len(working)
-        is_waiting = any(task.state is TaskState.PENDING for task in replicas.good)
+        waiting = [task for task in replicas.good if task.state is TaskState.PENDING]
         if missing > 0:
             self.create_replicas(step, replicas, missing)
         elif ending or not replicas.old or not replicas.is_settled:
             return
-        elif is_waiting:
-            self.make_room(step, replicas, replicas.old, step.open_nodes(step.spec))
+        elif waiting:
+            self.make_room(step, replicas, replicas.old, step.open_nodes(step.spec, waiting[0].failed_on))
             self.give_up_overdue(step, replicas)
         elif len(replicas.good) < wanted:
             self.create_replicas(step, replicas, 1)
@@ -158,7 +183,7 @@ class ServicePlanner:
         good = {task.wanted_node: task for task in replicas.good}
         old: dict[int, Task] = {}
         moving: list[Task] = []
-        overdue = {task.node for task in replicas.old if not replicas.is_outdated(task)}  # their agents will adopt them
+        overdue = {task.node for task in replicas.old if not replicas.is_stale(task)}  # their agents will adopt them
         for task in (*replicas.good, *replicas.old):
             is_good = task is good.get(task.wanted_node)
             successor = good.get(task.node)
@@ -167,7 +192,7 @@ class ServicePlanner:
                     moving.append(task)
                 else:
                     step.end(task, reason)
-            elif is_good or not replicas.is_outdated(task):
+            elif is_good or not replicas.is_stale(task):
                 if not is_good and successor is not None:
                     step.end(task, "its node has another replica")
             elif step.is_overdue(task) or step.machine.spec_of(task).is_exclusive or (successor and step.is_serving(successor)):
@@ -215,9 +240,48 @@ class ServicePlanner:
         node = step.machine.nodes.get(task.node or task.wanted_node)
         if node is None or (task.state is TaskState.PENDING and not node.is_live):
             return "its node is gone"
-        if node.is_draining:
-            return f"node {node.node} is draining"
+        if node.is_draining or node.is_vacating or (task.state is TaskState.PENDING and not node.is_open):
+            return f"node {node.node} is {node.why_closed}"
         return "" if admits(node, step.spec) else f"node {node.node} does not meet its constraints"
+
+    # --- nodes that leave and return -----------------------------------------------------------------------------------------
+
+    def awaits_successor(self, step: Step, replicas: Replicas, task: Task) -> bool:
+        """Return whether a replica on a vacating node keeps serving, because a successor may be ready before the deadline."""
+        node = step.machine.nodes[task.node]
+        wait_ms = SHUTDOWN_WAIT_MS if node.condition is Condition.STOPPING else MAINTENANCE_BUILD_MS + step.spec.timing.start_ms
+        if step.has_passed(node.changed_ms + wait_ms):
+            return False
+        if any(each.holds_room and not each.is_ready and each.restarts < RESTARTS_MAX for each in replicas.good):
+            return True
+        nodes = step.open_nodes(step.spec)
+        pending = [each for each in replicas.good if each.state is TaskState.PENDING]
+        if not any(each.reason for each in pending):  # the scheduler has yet to decide, and may evict other tasks
+            return bool(nodes)
+        step.recheck()
+        room = Room(step.machine, [each for other in nodes for each in step.machine.tasks_on(other.node) if not each.is_active])
+        return any(not room.obstacle(step.spec, other) for other in nodes)
+
+    def finish_move(self, step: Step, replicas: Replicas, predecessor: Task, successor: Task) -> None:
+        """End a replica whose successor on a node that has returned is ready, or give that move up (rebalancing.py)."""
+        if step.is_serving(successor):
+            step.end(predecessor, f"moved to node {successor.node} to balance the nodes")
+        elif replicas.old or len(replicas.good) != step.workload.replicas + 1:
+            step.end(successor, "the service changed while it was being moved")
+        elif successor.holds_room and (failure := self.start_failure(step, successor)):
+            step.end(successor, f"it {failure}")
+
+    def end_misdirected(self, step: Step, replicas: Replicas) -> None:
+        """End the pending replicas that wait in vain for the node of a move, or for one on which they have not failed."""
+        for task in replicas.good:
+            if task.state is not TaskState.PENDING or step.spec.is_on_every_node:
+                continue
+            if task.wanted_node:
+                target = [node for node in step.open_nodes(step.spec) if node.node == task.wanted_node]
+                if task.reason or not target:
+                    step.end(task, f"node {task.wanted_node} cannot take it")
+            elif task.failed_on and step.has_passed(task.since_ms + 2 * step.spec.timing.start_ms):  # after a rollout's limit
+                step.end(task, "no other node had room for it")
 
     # --- adding and removing replicas ----------------------------------------------------------------------------------------
 
@@ -291,7 +355,9 @@ class ServicePlanner:
 
     def is_replacing(self, step: Step, replicas: Replicas) -> bool:
         """Return whether this step changes anything, or another revision is left on a live node."""
-        outdated = filter(replicas.is_outdated, step.tasks)
+        # A service on every node is updated on an unavailable node once that takes tasks again.
+        deferred = {node.node for node in step.machine.nodes if node.is_unavailable and step.spec.is_on_every_node}
+        outdated = (task for task in step.tasks if replicas.is_outdated(task) and task.node not in deferred)
         return bool(step.commands) or not all(map(step.machine.is_unattended, outdated))
 
     def is_rolled_out(self, step: Step, replicas: Replicas) -> bool:
@@ -299,7 +365,7 @@ class ServicePlanner:
         if self.is_replacing(step, replicas):
             return False
         active = (*replicas.good, *replicas.old)
-        ready = [task for task in active if step.is_serving(task)]
+        ready = [task for task in active if step.is_serving(task) and not replicas.is_outdated(task)]
         excused = [task for task in active if self.is_excused(step, replicas, task, len(ready))]
         if step.spec.is_on_every_node:
             covered = {task.node or task.wanted_node for task in (*ready, *excused)}
@@ -330,16 +396,19 @@ class ServicePlanner:
             return failure
         ended = [task for task in step.machine.tasks_of(workload.name) if task.state is TaskState.ENDED]
         for task in ended:
-            is_of_rollout = task.revision == workload.revision and task.token > workload.rollout_index
+            is_of_rollout = (
+                task.revision == workload.revision and task.token > workload.rollout_index and not task.is_node_failure
+            )
             if is_of_rollout and task.exit is not None and task.exit.cause is Cause.NOT_STARTED:
                 return f"task {task.id} {describe_exit(task)}"
         # A replica that waits for room fails the rollout only if going back would help.
         attended = [task for task in replicas.old if not step.machine.is_unattended(task)]
         is_blocking = any(map(replicas.is_outdated, attended)) or not any(task.is_ready for task in replicas.good)
         has_deadline = workload.stable not in (0, workload.revision) or workload.rollout is RolloutState.REVERTING
-        may_time_out = is_blocking and replicas.is_settled and has_deadline
+        may_time_out = is_blocking and replicas.is_settled and has_deadline and not step.awaits_node()
         started = [task for task in replicas.good if task.state is TaskState.RUNNING]  # no room is made while one is built
         progress_ms = max((task.since_ms for task in (*ended, *started)), default=0)
+        progress_ms = max([progress_ms, *(node.changed_ms for node in step.open_nodes(step.spec))])
         for task in replicas.good:
             if task.state is not TaskState.PENDING:
                 if not replicas.is_blameless(task) and (failure := self.start_failure(step, task)):
@@ -357,7 +426,8 @@ class ServicePlanner:
         admitting = [node for node in nodes if admits(node, spec)]
         if not admitting:
             return "its constraints, or taints that it does not tolerate, exclude every node"
-        if is_update and all(node.is_draining or step.is_node_lost(node.node) for node in admitting):
+        is_stranded = is_update and all(node.is_draining or step.is_node_lost(node.node) for node in admitting)
+        if is_stranded and not step.awaits_node():
             return "every node on which it may run is down or draining"
         return ""
 
@@ -367,7 +437,7 @@ class ServicePlanner:
 
     def start_failure(self, step: Step, task: Task) -> str:
         """Return how a replica that is on a node has failed to get ready, or ""."""
-        if task.is_ready or step.machine.is_unattended(task):
+        if task.is_ready or not step.machine.is_visible(task):
             return ""
         if task.state is TaskState.PLACED:
             is_late = step.has_passed(task.since_ms + PREPARE_MS_MAX)
@@ -375,7 +445,7 @@ class ServicePlanner:
         if task.restarts >= RESTARTS_MAX and task.token > step.workload.rollout_index:
             return f"was restarted {task.restarts} times, and last {describe_exit(task)}"
         start_ms = step.spec.timing.start_ms
-        if not step.has_passed(task.unready_ms + start_ms):
+        if not step.has_passed(max(task.unready_ms, step.machine.nodes[task.node].changed_ms) + start_ms):
             return ""
         cause = f"it {describe_exit(task)}" if task.exit else task.health
         return f"was not ready within {start_ms / 1000:g} s{cause and ': '}{cause}"

@@ -7,11 +7,11 @@ from typing import Final
 
 from loggos.base.state_machine import Command
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.constraints import is_open_to
+from loggos.fleet.constraints import admits, candidate_nodes
 from loggos.fleet.controller.commands import CreateTasks, Lose, NewTask, Retire
 from loggos.fleet.room import Room
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, FleetNode, Task, TaskState, Workload
+from loggos.fleet.table_rows import Cause, Condition, FleetNode, Task, TaskState, Workload
 from loggos.fleet.workloads import WorkloadSpec
 
 RECHECK_MS: Final = 5_000  # for a workload that waits for room, which the rows of other workloads hold
@@ -46,13 +46,38 @@ class Step:
         return task.doubted_ms != 0 and self.has_passed(task.doubted_ms + self.machine.patience_ms(task))
 
     def is_serving(self, task: Task) -> bool:
-        """Return whether a task is ready, according to an agent that is still live."""
-        return task.is_published and not self.machine.is_unattended(task)
+        """Return whether a task is ready, according to an agent that can still see it."""
+        return task.is_published and self.machine.is_visible(task)
 
     def is_displaced(self, task: Task) -> bool:
-        """Return whether a task is on a draining node."""
+        """Return whether a task should leave its node, which is draining or vacating, or on whose full disk it crashes."""
         node = self.machine.nodes.get(task.node)
-        return node is not None and node.is_draining
+        if node is None:
+            return False
+        is_failing = node.condition is Condition.LOW_DISK and task.restarts > 0 and not task.is_ready
+        return node.is_draining or node.is_vacating or (is_failing and self.fits(self.spec, self.open_nodes(self.spec)))
+
+    def must_vacate(self, task: Task) -> bool:
+        """Return whether a task has to leave its node even if it fits nowhere else."""
+        node = self.machine.nodes.get(task.node)
+        return node is not None and node.is_vacating
+
+    def why_displaced(self, task: Task) -> str:
+        """Return the state of a task's node, as a reason for stopping the task."""
+        node = self.machine.nodes.get(task.node)
+        return f"node {task.node} is {node.why_closed or 'silent' if node else 'gone'}"
+
+    def awaits_node(self) -> bool:
+        """Return whether a node that could take a replica is expected back, so that waiting is not the revision's fault."""
+        nodes = self.machine.nodes
+        if not any(node.is_live for node in nodes):
+            return True
+        needed = self.spec.resources
+        offers = (node.offer for node in nodes if node.is_unavailable and not node.is_draining and admits(node, self.spec))
+        return any(
+            offer.cpu_milli >= needed.cpu_milli and offer.memory_mib >= needed.memory_mib and offer.gpus >= needed.gpus
+            for offer in offers
+        )
 
     def is_node_lost(self, number: int) -> bool:
         """Return whether a node was removed, or has been silent for so long that this workload's replicas would leave it."""
@@ -71,9 +96,9 @@ class Step:
                 return task
         return None
 
-    def open_nodes(self, spec: WorkloadSpec) -> list[FleetNode]:
+    def open_nodes(self, spec: WorkloadSpec, failed_on: Sequence[int] = ()) -> list[FleetNode]:
         """Return the nodes that take tasks of this specification, if they have room."""
-        return [node for node in self.machine.nodes if is_open_to(node, spec)]
+        return candidate_nodes(self.machine.nodes, spec, failed_on)
 
     def fits(self, spec: WorkloadSpec, nodes: Iterable[FleetNode], without: Task | None = None) -> bool:
         """Return whether a task would fit one of the nodes, if the task `without` had ended."""

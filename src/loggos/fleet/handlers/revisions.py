@@ -65,6 +65,7 @@ class RevisionSteps(FleetTables):
             failed=0,
             failure="",
             setbacks=0,
+            failed_on=(),
             retry_ms=0,
             idle_ms=workload.idle_ms if spec.is_temporary else 0,
             due_wall_ms=workload.due_wall_ms if has_same_schedule else 0,

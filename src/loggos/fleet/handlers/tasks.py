@@ -14,10 +14,11 @@ from loggos.base.events import TaskEnded
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX, backoff_ms, clipped
-from loggos.fleet.commands import Adopt, Assignment, Evict, Explain, Place, Release, Report
+from loggos.fleet.commands import CONDITIONS_LEVEL, Adopt, Assignment, Evict, Explain, Place, Release, Renew, Report
 from loggos.fleet.controller.commands import CreateTasks, Doubt, EndDrain, Lose, Prune, Retire
 from loggos.fleet.handlers.revisions import RevisionSteps
 from loggos.fleet.room import Room
+from loggos.fleet.start_failures import failed_nodes, is_node_failure
 from loggos.fleet.table_rows import Cause, Exit, RunState, Task, TaskState
 from loggos.fleet.workloads import Kind
 
@@ -53,7 +54,10 @@ class TaskHandlers(RevisionSteps):
         if self.rival_of(workload.name, spec, run_id) or (spec.is_exclusive and run is None and count > 1):
             raise CommandRejectedError(f"{workload.name} would have an exclusive task beside another one")
 
+        failed = [task for new in command.tasks if (task := self.tasks.get(new.replaces)) and task.is_node_failure]
         for new in command.tasks:
+            predecessors = (task for task in failed if spec.is_gang or task.id == new.replaces)
+            failed_on = failed_nodes(predecessors) if run else workload.failed_on
             task = Task(
                 self._next_id("task"),
                 workload.name,
@@ -67,6 +71,7 @@ class TaskHandlers(RevisionSteps):
                 wanted_node=new.wanted_node,
                 since_ms=stamps.cluster_ms,
                 created_wall_ms=stamps.wall_ms,
+                failed_on=() if new.wanted_node else failed_on,
             )
             self.tasks.put(task)
         self.workloads.put(replace(workload, term=int(index)))
@@ -90,8 +95,8 @@ class TaskHandlers(RevisionSteps):
         task = self._require_pending(assignment.task, assignment.term)
         node = self._require_agent(assignment.node, assignment.node_epoch)
         spec = self.spec_of(task)
-        if node.is_draining:
-            obstacle = f"node {node.node} is draining"
+        if not node.is_open:
+            obstacle = f"node {node.node} is {node.why_closed}"
         elif task.wanted_node not in (0, node.node):
             obstacle = f"it may run only on node {task.wanted_node}"
         else:
@@ -119,7 +124,7 @@ class TaskHandlers(RevisionSteps):
 
     # --- what agents say -----------------------------------------------------------------------------------------------------
 
-    def _require_own_task(self, command: Adopt | Report) -> Task:
+    def _require_own_task(self, command: Adopt | Renew | Report) -> Task:
         self._require_agent(command.node, command.epoch)
         task = self._require_task(command.task)
         if task.node != command.node or task.is_orphaned:
@@ -155,19 +160,37 @@ class TaskHandlers(RevisionSteps):
         is_unready = task.state is TaskState.RUNNING and not task.is_ready
         self._update(replace(task, unready_ms=(task.unready_ms or stamps.cluster_ms) if is_unready else 0))
         workload = self.workloads[task.workload]
-        if task.is_published and not old.is_published and workload.setbacks:
-            self.workloads.put(replace(workload, term=int(index), setbacks=0, retry_ms=0))
+        if task.is_published and not old.is_published and (workload.setbacks or workload.failed_on):
+            self.workloads.put(replace(workload, term=int(index), setbacks=0, retry_ms=0, failed_on=()))
         return 0
 
     def _report_end(self, task: Task, exit: Exit | None, index: Index, stamps: Stamps) -> None:
         exit = exit or Exit(Cause.STOPPED if task.stop_reason else Cause.LOST)
         if exit.cause is Cause.STOPPED and task.stop_reason:
             exit = replace(exit, cause=Cause.EVICTED if task.is_evicted else Cause.STOPPED, detail=task.stop_reason)
+        is_interrupted = False
+        if stamps.level >= CONDITIONS_LEVEL:
+            task = replace(task, is_node_failure=is_node_failure(self, task, exit))
+            # A reboot ends all of a node's replicas at once, which must not add up to a long backoff.
+            was_working = self.tasks[task.id].is_published or self.nodes[task.node].is_vacating
+            is_interrupted = exit.cause is Cause.STOPPED or (exit.cause is Cause.LOST and was_working)
         self.end_task(task, exit, index, stamps)
-        workload = self.workloads[task.workload]
-        if not task.run and not task.stop_reason and task.revision == workload.revision:
+        workload = replace(self.workloads[task.workload], term=int(index))
+        if task.run or task.stop_reason or is_interrupted or task.revision != workload.revision:
+            return
+        if task.is_node_failure:
+            self.workloads.put(replace(workload, failed_on=tuple(sorted({*workload.failed_on, *failed_nodes([task])}))))
+        else:
             retry_ms = stamps.cluster_ms + backoff_ms(workload.setbacks)
-            self.workloads.put(replace(workload, term=int(index), setbacks=workload.setbacks + 1, retry_ms=retry_ms))
+            self.workloads.put(replace(workload, setbacks=workload.setbacks + 1, retry_ms=retry_ms, failed_on=()))
+
+    def _renew(self, command: Renew, index: Index, stamps: Stamps) -> int:
+        self._require_conditions_level(stamps)
+        task = self._require_own_task(command)
+        if task.run:
+            raise CommandRejectedError(f"task {task.id} is not a replica of a service")
+        self._update(replace(task, renewal=task.renewal or clipped(command.reason)))
+        return 0
 
     def _release(self, command: Release, index: Index, stamps: Stamps) -> int:
         self._require_agent(command.node, command.epoch)
@@ -197,6 +220,9 @@ class TaskHandlers(RevisionSteps):
         else:
             may_have_requests = task.state is TaskState.RUNNING and not task.run
             self.tasks.put(_entered(task, TaskState.DRAINING if may_have_requests else TaskState.STOPPING, index, stamps))
+        workload = self.workloads[task.workload]
+        if task.state is TaskState.PENDING and task.failed_on and workload.failed_on:  # its successor may try all nodes again
+            self.workloads.put(replace(workload, failed_on=()))
         if task.is_evicted:
             self._record(task.workload, stamps, f"evicted task {task.id}: {task.stop_reason}")
         return 0

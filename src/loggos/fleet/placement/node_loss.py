@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.placement.view import POLICY, ClusterView
 from loggos.fleet.scheduler.scheduler import Scheduler
-from loggos.fleet.table_rows import Task, TaskState
+from loggos.fleet.table_rows import FleetNode, Task, TaskState
 from loggos.fleet.workloads import Kind
 
 
@@ -30,13 +30,14 @@ class NodeLoss(msgspec.Struct, frozen=True):
 def fit_without_each_node(tables: Tables, replicas: Mapping[str, int] | None = None) -> list[NodeLoss]:
     """Return the outcome with all usable nodes, followed by the outcome without each of them.
 
-    `replicas` replaces the number of replicas of the services that it names, for example by a forecast.
+    `replicas` replaces the number of replicas of the services that it names, for example by a forecast. A node that is
+    unavailable for a while, as in maintenance, counts as usable.
     """
     nodes = sorted((node for node in tables.nodes if node.is_live and not node.is_draining), key=lambda node: node.node)
     tasks = _wanted_replicas(tables, replicas or {})
     outcomes = []
     for lost in (0, *(node.node for node in nodes)):
-        left = {node.node: node for node in nodes if node.node != lost}
+        left = {node.node: FleetNode(node.node, node.epoch, node.offer, is_live=True) for node in nodes if node.node != lost}
         moved = tuple(
             task if task.node in left else replace(task, state=TaskState.PENDING, node=0, devices=())
             for task in tasks
@@ -49,6 +50,10 @@ def fit_without_each_node(tables: Tables, replicas: Mapping[str, int] | None = N
 def _wanted_replicas(tables: Tables, replicas: Mapping[str, int]) -> list[Task]:
     services = {revision.workload for revision in tables.revisions if revision.spec.kind is Kind.SERVICE}
     staying = [task for task in tables.tasks if task.workload in services and task.state <= TaskState.RUNNING]
+    pinned = {(revision.workload, revision.number) for revision in tables.revisions if revision.spec.is_on_every_node}
+    staying = [
+        task if (task.workload, task.revision) in pinned else replace(task, wanted_node=0, failed_on=()) for task in staying
+    ]
     replaced = {task.replaces for task in staying}
     by_service: dict[str, list[Task]] = {}
     for task in sorted(staying, key=lambda task: (-task.revision, task.id)):

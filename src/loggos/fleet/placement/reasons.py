@@ -36,9 +36,7 @@ class Reasons:
         spec = self._cluster.groups[placed.task.job].spec
         node = f"Node {self._id(placed.placement.node)}"
         if self._cluster.row(placed.task).wanted_node:
-            return (
-                f"{spec.name} has a replica on every node." if spec.is_on_every_node else f"{node} is the node that it asked for."
-            )
+            return f"{spec.name} has a replica on every node." if spec.is_on_every_node else f"{node} had less than its share."
         state = self._fleet.jobs[placed.task.job]
         among = " that meets its constraints and" if spec.constraints else " that"
         if not placed.runners_up:
@@ -71,6 +69,8 @@ class Reasons:
             return f"It needs {needs}, which would take the queue {over.queue.name} over its limit of {limit}. {remedy}"
         if not self._cluster.nodes:
             return "No node runs tasks. Add a [fleet] section to the configuration of a node."
+        if all(node.is_unavailable for node in self._cluster.nodes.values()):
+            return "No node takes tasks." + ("" if is_brief else f" {self._obstacles(state, True)}")
         if not self._is_possible(state):
             remedy = "" if is_brief else f" {self._obstacles(state, True)}"
             return f"It needs {needs}, which the nodes could not give it even if they were empty.{remedy}"
@@ -116,15 +116,15 @@ class Reasons:
         """Return why the job may not use a node, whatever is free there, or ""."""
         node = node_state.node
         row = self._cluster.nodes[node.name]
+        if row.node in self._cluster.groups[state.job.name].avoided:
+            return row.why_closed or "it failed there"
         for constraint in state.shape.constraints:
             if not constraint.holds(node.labels):
                 return "not its node" if constraint.label == NODE_LABEL else f"{constraint} does not hold"
         for taint in node.taints:
             if taint not in state.shape.tolerates:
                 return f"the taint {taint} is not tolerated"
-        if not row.is_live:
-            return "down"
-        return "draining" if row.is_draining else ""
+        return row.why_closed
 
     def _shortage(self, state: JobState, node_state: NodeState, when_empty: bool) -> str:
         if not when_empty and not node_state.node.open:

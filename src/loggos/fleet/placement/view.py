@@ -1,7 +1,7 @@
 """Turns the fleet's tables into the scheduler's view.
 
 One job of the scheduler stands for the replicas of one revision, or for the tasks of one run. A pending task that must run on a
-certain node is a job of its own. Jobs are ordered by their oldest task.
+certain node, or avoids some, is a job of its own. Jobs are ordered by their oldest task.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from operator import attrgetter, ge
 from typing import Final, NamedTuple
 
 from loggos.fleet.bounds import NODE_TASKS_MAX
+from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.scheduler.scheduler import SchedulingPolicy
 from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, SoftSpread, TaskId
@@ -35,6 +36,7 @@ class TaskGroup(NamedTuple):
 
     spec: WorkloadSpec
     tasks: list[Task]
+    avoided: tuple[int, ...] = ()  # nodes
 
 
 class ClusterView:
@@ -51,9 +53,12 @@ class ClusterView:
             if not is_pending and task.node not in names:
                 continue  # its node was removed, and the controller is about to end it
             name = f"{task.workload}/{task.revision}/{task.run}/{task.wanted_node if is_pending else 0}"
+            avoided = _avoided(tables, specs[task.workload, task.revision], task) if is_pending and task.failed_on else ()
+            if avoided:
+                name += f"/{avoided}"
             group = self.groups.get(name)
             if group is None:
-                group = self.groups[name] = TaskGroup(specs[task.workload, task.revision], [])
+                group = self.groups[name] = TaskGroup(specs[task.workload, task.revision], [], avoided)
             if not is_pending:
                 placement = Placement(names[task.node], task.devices)
                 is_stopping = task.state >= TaskState.DRAINING
@@ -77,6 +82,11 @@ def node_name(node: int) -> str:
 def has_run_long(task: Task, now_ms: int) -> bool:
     """Return whether a task has run for so long that only a time limit promises its end."""
     return task.state is TaskState.RUNNING and now_ms - task.since_ms > ENDLESS_AFTER_MS
+
+
+def _avoided(tables: Tables, spec: WorkloadSpec, task: Task) -> tuple[int, ...]:
+    candidates = {node.node for node in candidate_nodes(tables.nodes, spec, task.failed_on)}
+    return tuple(node for node in task.failed_on if candidates and node not in candidates)
 
 
 def _promised(groups: dict[str, TaskGroup]) -> list[str]:
@@ -116,17 +126,17 @@ def _node(name: str, node: FleetNode) -> Node:
     offer = node.offer
     labels = {**dict(offer.labels), NODE_LABEL: str(node.node)}
     amounts = {CPU: offer.cpu_milli, MEMORY: offer.memory_mib, SLOTS: NODE_TASKS_MAX}
-    is_open = node.is_live and not node.is_draining
-    return Node(name, amounts, offer.gpus, labels, offer.taints, is_open)
+    return Node(name, amounts, offer.gpus, labels, offer.taints, node.is_open)
 
 
 def _job(name: str, group: TaskGroup, queue: str, now_ms: int) -> Job:
-    spec, tasks = group
+    spec, tasks, avoided = group
     is_service = spec.kind is Kind.SERVICE
     is_endless = is_service or (not spec.timing.run_ms and any(has_run_long(task, now_ms) for task in tasks))
     constraints = [Constraint(one.label, Match(one.test), one.values) for one in spec.constraints]
     if tasks[0].state is TaskState.PENDING and tasks[0].wanted_node:
         constraints.append(Constraint(NODE_LABEL, Match.IS, (str(tasks[0].wanted_node),)))
+    constraints += [Constraint(NODE_LABEL, Match.IS_NOT, (str(node),)) for node in avoided]
     amounts = {CPU: spec.resources.cpu_milli, MEMORY: spec.resources.memory_mib, SLOTS: 1}
     return Job(
         name,

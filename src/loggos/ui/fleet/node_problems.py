@@ -45,6 +45,10 @@ def _of_node(node: Node, has_quorum: bool) -> Iterator[Problem]:
     elif has_quorum and not node.has_leader:
         cause = "It is starting, or is cut off from the other nodes"
         yield Problem(f"{node.name} has no leader", cause, "Its `node.log` names the nodes that it cannot reach", node.url)
+    fleet = node.status.get("fleet", {})
+    if fleet.get("unavailable"):
+        cause = f"It is {fleet['unavailable']}"
+        yield Problem(f"{node.name} takes no tasks", cause, "Unless that is intended, read its `node.log`", node.url)
     for kind, process in node.status.get("processes", {}).items():
         what = f"{node.name} does not serve {_PURPOSES.get(kind, kind)}"
         if kind in node.status.get("crash_loops", ()):
