@@ -55,7 +55,7 @@ def launch_to_json(launch: Launch) -> Message:
 def launch_from_json(values: Message) -> Launch:
     """Return the launch that an agent has sent. Raises ValueError if it asks for something that this runner cannot do."""
     if unknown := values.keys() - {field.name for field in fields(Launch)}:
-        raise ValueError(f"the runner is too old for {', '.join(sorted(unknown))}: drain the node and restart its runner")
+        raise ValueError(f"the runner is too old for {', '.join(sorted(unknown))}: restart it, as `loggos restart` does")
     converted: Message = {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
     converted["files"] = {name: b64decode(content) for name, content in values["files"].items()}
     return Launch(**converted)

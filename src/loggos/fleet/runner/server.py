@@ -261,7 +261,7 @@ class Server:
     def _handle(self, call: _Call, request: Message) -> Message | None:
         """Carry out a request, and return its answer, or None if that comes later."""
         if request["protocol"] != VERSION:
-            return {"error": f"it speaks protocol {VERSION}, not {request['protocol']}: drain the node and restart its runner"}
+            return {"error": f"it speaks protocol {VERSION}, not {request['protocol']}: restart it, as `loggos restart` does"}
         result: object = None
         match request["call"]:
             case "status":
@@ -292,7 +292,7 @@ class Server:
                 chunk = read_log(directory, request["stream"], int(request["offset"]), int(request["size_max"]))
                 result = asdict(chunk) | {"data": b64encode(chunk.data).decode()}
             case unknown:
-                return {"error": f"{UNKNOWN_CALL} {unknown!r}: drain the node and restart its runner"}
+                return {"error": f"{UNKNOWN_CALL} {unknown!r}: restart it, as `loggos restart` does"}
         return {"result": result}
 
     def _answer(self, call: _Call, answer: Message) -> None:
