@@ -21,9 +21,10 @@ ROUTE_CALLERS = {
     "nobody": "members/authorities members/probe members/join",
     "user": """security/client-settings security/listeners security/caller security/directory
         coordination/sessions coordination/session coordination/watch-counts coordination/queues coordination/children""",
-    "monitor": "members/list members/progress",
+    "monitor": "members/list members/progress members/maintenance",
     "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list
         members/drain members/cancel-drain members/remove members/token members/revoke-tokens erase/key erase/find erase/file
+        members/maintain members/restart
         backup/list backup/node backup/begin backup/renew backup/end backup/state backup/data
         security/status security/enforce security/start-rotation security/finish-rotation""",
 }

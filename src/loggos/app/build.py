@@ -16,6 +16,7 @@ from loggos.app.access import secure_process
 from loggos.app.backup.node_service import BackupsNodeService
 from loggos.app.connection_limits import ConnectionLimits
 from loggos.app.erasure.service import ErasureService
+from loggos.app.maintenance import MaintenanceOperations
 from loggos.app.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.app.saved_members_store import record_store
 from loggos.app.services.base import DATA_PROCESS, ChildService, NodeService, ServiceContext
@@ -95,13 +96,14 @@ class Node:
         self.coordination = CoordinationNodeService(context, components.machine(), components.service, components.listener)
         self.coordination.follow(self.member.roster)
         optional = [kind(context) for kind in components.services]
-        members = MembersNodeService(context)
+        self._registrations = members = MembersNodeService(context)
         self.security = SecurityNodeService(context, security, fatal)
         self.services: list[NodeService] = [self.coordination, members, *optional, self.membership, self.security]
         self.backups = BackupsNodeService(context)
         self.services.append(self.backups)
         self.placement = PlacementService(context, optional)
         self.services.append(self.placement)
+        self.maintenance = MaintenanceOperations(self.members, self.placement, self.membership, members)
         self.served = served = [service for service in optional if service.NAME in config.services]
         has_data_process = any(service.PROCESS == DATA_PROCESS for service in served)
         self.erasure = ErasureService(context, self.backups.machine, has_data_process=has_data_process)
@@ -241,14 +243,15 @@ class Node:
         replica.consistency.scrub()
         return {"slot": int(replica.registry.slot), **self.full_digest()}
 
-    async def stop(self, grace_s: float = 0.3) -> None:
-        """Stop gracefully: hand over leadership, disconnect the clients, and stop the services. No acknowledged write is lost."""
-        replica = self.member.replica
-        if replica is not None and not replica.stopped and self.is_leader and len(self.member.roster.voters) > 1:
-            replica.resign("planned stop")
-            await asyncio.sleep(min(grace_s, 0.05))
-        for service in reversed(self.services) if replica is not None else ():
-            await service.stop()
+    async def stop(self) -> None:
+        """Stop gracefully: hand over the leaderships, finish the requests in flight, and stop the services (base/stopping.py)."""
+        if self.member.replica is not None:
+            handover = self._registrations.handover
+            handover.announce_stop()
+            await handover.resign_before_stop()
+            for service in reversed(self.services):
+                await service.stop()
+            await handover.resign_before_stop()  # it may have been elected meanwhile
         self.member.stop()
         self.log("stopped")
 

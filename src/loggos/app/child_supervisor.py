@@ -21,11 +21,12 @@ from loggos.app.node_metrics import DATA_PROCESS_METRICS, DataProcessMetrics
 from loggos.app.services.base import DATA_PROCESS, ChildService, NodeService, ServiceContext
 from loggos.app.services.registrations import MembersNodeService
 from loggos.base.ids import NodeId
-from loggos.base.limits import METRICS_AGE_MS_MAX, PROCESS_STOP_MS
+from loggos.base.limits import METRICS_AGE_MS_MAX
 from loggos.base.state_machine import TableOutcomeCodec
+from loggos.base.stopping import CHILD_STOP_S, wait_until
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metrics import Metric
-from loggos.node.registrations.messages import MetricsReport, concerns_process, decode
+from loggos.node.registrations.messages import MetricsReport, QuorumLost, concerns_process, decode, encode
 from loggos.node.registrations.state_machine import LEVEL as REGISTRATIONS_LEVEL
 from loggos.node.registrations.state_machine import MEMBERS, RegistrationState
 from loggos.node.registrations.supervisor import ProcessSupervisor
@@ -147,5 +148,11 @@ class ChildrenService(NodeService):
 
     async def stop(self) -> None:
         """Stop the child processes, killing them after a timeout, and close the local socket."""
-        await asyncio.gather(*[supervisor.stop(PROCESS_STOP_MS / 1000) for supervisor in self._supervisors.values()])
+        watching = self._context.env.spawner.spawn(self._report_quorum_loss(), "watch-quorum")
+        await asyncio.gather(*[supervisor.stop(CHILD_STOP_S) for supervisor in self._supervisors.values()])
+        watching.cancel()
         self._server.stop()
+
+    async def _report_quorum_loss(self) -> None:
+        if await wait_until(lambda: not self._members.handover.can_commit(), CHILD_STOP_S):
+            self._replica.send_to_peer(self._replica.node, MEMBERS, encode(QuorumLost()))

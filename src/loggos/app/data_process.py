@@ -20,10 +20,13 @@ from loggos.app.connection_limits import data_process_limits
 from loggos.app.erasure.worker import ErasureWorker
 from loggos.app.lock_binding import COORDINATION, FOLLOWED, LockBinder
 from loggos.app.services.base import DATA_PROCESS, DataService, DataServiceContext
+from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment, Log
 from loggos.base.limits import METRICS_REPORT_MS
+from loggos.base.stopping import PARTITION_LEADERS_S, wait_until
+from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metrics import MetricSet
-from loggos.node.registrations.messages import MetricsReport, encode
+from loggos.node.registrations.messages import MetricsReport, QuorumLost, decode, encode
 from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import MEMBERS, Address
@@ -31,6 +34,20 @@ from loggos.node.registrations.state_machine import MEMBERS, Address
 KIND: Final = DATA_PROCESS
 DIRECTORY_ID: Final = "directory.id"
 _ID_BYTES: Final = 8
+
+
+class _QuorumWatch(BaseLogListener):
+    """Receives the control process's notice that the node is stopping without a quorum."""
+
+    def __init__(self, log: Log) -> None:
+        self._is_lost = False
+        log.subscribe(MEMBERS, self)
+
+    def can_commit(self) -> bool:
+        return not self._is_lost
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        self._is_lost |= isinstance(decode(message), QuorumLost)
 
 
 class DataProcess(NodeChild):
@@ -46,11 +63,13 @@ class DataProcess(NodeChild):
         log = self.make_log([*machines, backups], {COORDINATION: FOLLOWED})
         registration = self.register(log, await directory_id(self.env))
         locks = LockBinder(log)
+        quorum = _QuorumWatch(log)
         await log.start()
         limits = self._connection_limits(services)
         backup_source = BackupSource(self.env, config, log, backups)
         erasure = ErasureWorker(self.env, config.id, log, backups.is_running)
         addresses: list[Address] = []
+        before_drain = AsyncExitStack()
         shutdown = AsyncExitStack()
         metrics = {service.NAME: MetricSet(f"{service.NAME}_") for service in services}
         access = self.secure(log).access
@@ -75,6 +94,8 @@ class DataProcess(NodeChild):
                 backups=backup_source,
                 erasure=erasure,
                 peer_check=peer_check,
+                before_drain=before_drain,
+                can_commit=quorum.can_commit,
             )
             addresses += await service.serve(context)
         erasure.start()
@@ -83,7 +104,9 @@ class DataProcess(NodeChild):
         try:
             await self.failed
         except asyncio.CancelledError:
+            await before_drain.aclose()
             registration.drain()
+            await wait_until(lambda: not registration.is_live or not quorum.can_commit(), PARTITION_LEADERS_S)
             await shutdown.aclose()
             raise
         finally:

@@ -69,6 +69,7 @@ class DrainSurvey:
         self._progress = DrainProgress(node=node, is_draining=False, is_down=node not in topics.brokers)
         self._blockers: dict[str, str] = {}  # the first message for each cause
         self._is_needed = False  # some of its data has no other live copy, or too few other replicas for min.insync.replicas
+        self._maintenance_hint = f"For a node that will return, use `loggos members maintain {node}`"
         self.refusal = ""
 
     def result(self, *, is_draining: bool) -> DrainProgress:
@@ -98,7 +99,7 @@ class DrainSurvey:
     def _check_factor(self, what: str, factor: int, others: int) -> None:
         if 0 < others < factor and not self._drain.reduces_replication:
             problem = f"{what} has replication factor {factor}, but only {others} node(s) would remain to store it"
-            self._refuse("factor", f"{problem}: add a node first, or use --reduce-replication")
+            self._refuse("factor", f"{problem}: add a node first, or use --reduce-replication. {self._maintenance_hint}")
 
     def _is_given_up(self, what: str, others: int, *, is_unreadable: bool) -> bool:
         """Return whether data cannot be copied off the draining node, and the operator has accepted its loss.
@@ -111,7 +112,8 @@ class DrainSurvey:
         if self._drain.accepts_loss:
             return True
         if not others:
-            self._refuse("alone", f"no other node can store {what}: add a node first, or use --accept-loss")
+            problem = f"no other node can store {what}"
+            self._refuse("alone", f"{problem}: add a node first, or use --accept-loss. {self._maintenance_hint}")
         elif self._progress.is_down:
             problem = f"node {self._node} is down and has the last copy of {what}"
             self._refuse("last", f"{problem}: start the node, or use --accept-loss")

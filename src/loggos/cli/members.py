@@ -1,4 +1,4 @@
-"""`loggos members`: list the cluster's nodes, print join commands, and drain, remove and replace nodes."""
+"""`loggos members`: list the cluster's nodes, print join commands, and maintain, drain, remove and replace nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, admin_client, node_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
-from loggos.cli.members_client import call_repeatable, confirm, find_member, refresh_profile, wait_for_drain
+from loggos.cli.members_client import call_repeatable, confirm, find_member, refresh_profile, wait_for_drain, wait_for_maintenance
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.membership import (
@@ -34,7 +34,7 @@ from loggos.client.membership import (
 )
 
 members_app = command_group(
-    "List, add, drain, remove and replace nodes.\n\n"
+    "List, add, maintain, drain, remove and replace nodes.\n\n"
     "On a machine that `loggos init` or `loggos join` has set up, these commands need no profile."
 )
 
@@ -134,6 +134,46 @@ def token(
         print(json.dumps(result) if as_json else f"Revoked {result['revoked']} unused join tokens.")
     else:
         _print_join_command(call_repeatable(api, "members/token", lifetime_ms=expires_minutes * 60_000), as_json)
+
+
+@members_app.command()
+def maintain(
+    node: NodeArgument,
+    cancel: Annotated[bool, Option("--cancel", help="End the maintenance, so that the node takes its share again")] = False,
+    wait: Annotated[bool, Option(help="Show the progress until the node has handed over what it can")] = True,
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    config_dir: NodeDirOption = None,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Move a node's leaderships and tasks away, and keep its data.
+
+    The node keeps voting and replicating, and its replicas are not replaced while it is down. Maintenance lasts across reboots,
+    until --cancel. The command warns if the cluster cannot spare the node.
+
+    Example: loggos members maintain 3
+    """
+    session = _open(profile, console, secrets, config_dir, cluster)
+    member = find_member(session.members, node)
+    if "is_in_maintenance" not in member:
+        raise CommandError(Situation.REJECTED, "maintenance needs Loggos 0.8 or later on all nodes: finish the upgrade first")
+    api = avoiding(session.api, session.members, member)
+    call_repeatable(api, "members/maintain", **member_id(member), cancel=cancel)
+    if wait and not cancel:
+        progress = wait_for_maintenance(api, member)
+    else:
+        progress = call_repeatable(api, "members/maintenance", **member_id(member))
+    if as_json:
+        print(json.dumps(progress))
+    elif cancel:
+        print(f"Node {node} is not in maintenance.")
+    else:
+        state = "has handed over what it can" if progress["is_done"] else "is handing over its work"
+        print(f"Node {node} is in maintenance, and {state}. End that with `loggos members maintain {node} --cancel`.")
+    for warning in progress["warnings"]:
+        warn(warning)
 
 
 @members_app.command()

@@ -84,6 +84,35 @@ def wait_for_drain(api: AdminClient, member: Member, is_done: Callable[[Progress
     return dict(progress)
 
 
+def wait_for_maintenance(api: AdminClient, member: Member) -> Progress:
+    """Wait until a node in maintenance has handed over its work, printing progress on standard error. Return the last report.
+
+    Raises CommandError if the maintenance is cancelled, or if leaderships do not move for STALLED_AFTER_S. The wait for tasks is
+    bounded by their own timeouts.
+    """
+    node = member["node"]
+    continues = f"the maintenance continues; `loggos members maintain {node} --cancel` ends it"
+    shown = ""
+    changed_s = time.monotonic()
+    try:
+        while not (progress := call_repeatable(api, "members/maintenance", **member_id(member)))["is_done"]:
+            if not progress["is_in_maintenance"]:
+                raise CommandError(Situation.REJECTED, f"the maintenance of node {node} was cancelled")
+            cluster = "the cluster and " if progress["is_leader"] else ""
+            line = f"node {node} still leads {cluster}{progress['leaderships']} partitions, and runs {progress['tasks']} tasks"
+            if line != shown:
+                warn(line)
+                shown = line
+                changed_s = time.monotonic()
+            elif not progress["tasks"] and time.monotonic() - changed_s > STALLED_AFTER_S:
+                raise CommandError(Situation.REJECTED, f"no other node takes over: see `loggos status`; {continues}")
+            time.sleep(_RETRY_S)
+    except KeyboardInterrupt:
+        warn(continues)
+        raise
+    return dict(progress)
+
+
 def refresh_profile(api: AdminClient, path: Path, *, is_forced: bool = False) -> None:
     """Write the nodes' current addresses into the client profile (connection settings) at `path`, if they have changed.
 

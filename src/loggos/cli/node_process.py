@@ -136,10 +136,10 @@ class NodeProcess:
         if self.exit_code != EXIT_OK:
             return self.exit_code
         starting.cancel()
-        console.close()
-        await node.stop()
         if self._web_console is not None:
-            self._web_console.stop()
+            await self._web_console.finish()
+        await console.finish()
+        await node.stop()
         await asyncio.sleep(0)
         return EXIT_OK
 

@@ -32,7 +32,7 @@ FIELDS: Final = {
     "Writes refused": "writes_refused",
     "Data process crash loop": "crash_loop",
 }
-_CONSOLE_FIELDS: Final = ("node", "consensus", "processes", "crash_looping", "crash_loops")  # passed on from /status
+_CONSOLE_FIELDS: Final = ("node", "consensus", "processes", "crash_looping", "crash_loops", "in_maintenance")  # from /status
 
 # The health of a service. "starting" and "draining" are passed on from the registration of the data process.
 OK: Final = "ok"

@@ -91,5 +91,7 @@ def show_status(nodes: Sequence[dict[str, Any]]) -> None:
     for node in nodes:
         for problem in [node["error"]] if "error" in node else _process_problems(node):
             print(escape_controls(f"{node['address']}: {problem}"))
+    for number in [node.get("node") for node in nodes if node.get("in_maintenance")]:
+        print(escape_controls(f"node {number} is in maintenance: `loggos members maintain {number} --cancel` ends that"))
     for reason in dict.fromkeys([node["writes_refused"] for node in nodes if "writes_refused" in node]):
         print(f"the cluster is read-only: {reason}")

@@ -78,10 +78,14 @@ def ls(
 def rm(name: UserName, profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None) -> None:
     """Remove a user and its grants, and close its connections.
 
+    The workloads that the user applied keep running, and the command names them.
+
     Example: loggos user rm alice
     """
-    secured_admin_client(profile, console, secrets).call("users/remove", name=name)
-    print(f"Removed user {name}.")
+    from loggos.client.membership import workloads_notice
+
+    removal = secured_admin_client(profile, console, secrets).call("users/remove", name=name)
+    print(f"Removed user {name}. {workloads_notice(removal)}".rstrip())
 
 
 @user_app.command()

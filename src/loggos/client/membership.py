@@ -122,17 +122,26 @@ def with_addresses(profile: Profile, nodes: Sequence[Mapping[str, str]], *, is_f
 
 
 def describe_state(member: Member) -> str:
-    """Return whether a member is up, down or catching up, and whether it is draining."""
+    """Return whether a member is up, down or catching up, and whether it is in maintenance or draining."""
     if not member["is_connected"]:
         state = "down"
     else:
         state = "catching up" if member["is_caught_up"] is False else "up"
+    if member.get("is_in_maintenance"):
+        state += ", maintenance"
     return f"{state}, draining" if member["is_draining"] else state
 
 
 def key_warning(node: int) -> str:
     """Return the warning for the operator of a secured cluster from which a node was removed."""
     return f"the machine that was node {node} still knows the CA's key: `loggos secure rotate-ca` replaces it"
+
+
+def workloads_notice(removal: Mapping[str, Any] | None) -> str:
+    """Return sentences that name a removed user's workloads, or "". `removal` is the result of the call `users/remove`."""
+    names = removal["workloads"] if removal else []  # an older node returns nothing
+    stop = f"`loggos fleet stop {' '.join(names)}`"
+    return f"Workloads that this user applied keep running: {', '.join(names)}. Stop them with {stop}." if names else ""
 
 
 def blank_profile(own: Profile, user: str, settings: Mapping[str, Any]) -> Profile:

@@ -56,7 +56,8 @@ class FilesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     trash_minutes: Count = 0
     """How long `/user/NAME/.Trash` keeps deleted files. 0 disables the trash."""
     gone_after_s: Count = 60
-    """How long a node may be down before its blocks are replicated elsewhere. `loggos up` uses 10."""
+    """How long a node may be down before its blocks are replicated elsewhere. `loggos up` uses 10. A node that was shut down
+    has at least 15 minutes, and one in maintenance has no limit."""
     scrub_hours: Count = 7 * 24
     """How often a node verifies the checksums of all its replicas. With 0, it does so only on request."""
     scrub_bytes_per_s: Positive = 16 << 20

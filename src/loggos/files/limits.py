@@ -65,6 +65,7 @@ SLICE_ITEMS: Final = 250  # blocks or entries processed before yielding to the e
 DELETION_DELAY_MS: Final = 3_000  # An unneeded replica is kept this long for reads in progress.
 CONCURRENT_COPIES_MAX: Final = 4  # blocks that one node fetches at the same time
 COPY_RETRY_MS: Final = 2_000  # doubles after each failure
+REBOOT_GRACE_S: Final = 900  # the replicas of a node that was shut down are not replaced for at least this long
 COPY_RETRY_MS_MAX: Final = 600_000
 COPY_TRIES: Final = 3  # After this many local disk errors a node reports itself full, so that another node repairs the block.
 # how long the node then reports itself full; also the delay before retrying a failed deletion

@@ -50,6 +50,7 @@ class FileService:
         self.node = context.config.id
         self.superuser = Caller(superuser, is_super=True)
         self.has_joined = asyncio.Event()
+        self.redirected_s = float("-inf")  # when a WebHDFS client was last sent to the second step of an operation
         self._barriers = ReadBarriers(context.env.loop, context.log)
         self.sender = ChangeSender(context)
         self.block_store = self.BLOCK_STORE(context.env.disk)

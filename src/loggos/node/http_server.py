@@ -18,6 +18,7 @@ import msgspec
 from loggos.base.errors import ClientError
 from loggos.base.interfaces import Network, Server, Spawner
 from loggos.base.limits import CONSOLE_BODY_BYTES_MAX, CONSOLE_CONNECTIONS_MAX, CONSOLE_DEADLINE_MS, CONSOLE_REQUEST_BYTES_MAX
+from loggos.base.stopping import HTTP_REQUESTS_S, wait_until
 from loggos.node.origin_check import OriginCheck
 from loggos.security.access import Client, client_of
 
@@ -127,7 +128,12 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._server.connections[self] = None
         self._await_request()
+
+    def close_if_idle(self) -> None:
+        if self._request is None and not self._http.trailing_data[0]:
+            self._close(b"")
 
     def _await_request(self) -> None:
         assert self._transport is not None
@@ -139,6 +145,7 @@ class _Connection(asyncio.Protocol):
             self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._server.connections.pop(self, None)
         self._server.open.pop(self, None)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -207,7 +214,7 @@ class _Connection(asyncio.Protocol):
 
     def _respond(self, request: HttpRequest, response: HttpResponse) -> None:
         is_reusable = self._is_admitted and self._http.their_state is h11.DONE and not self._http.trailing_data[0]
-        if (self._server.keeps_alive or request.keeps_alive) and is_reusable:
+        if (self._server.keeps_alive or request.keeps_alive) and is_reusable and not self._server.is_stopping:
             self._known_credentials = request.authorization
             self._send_and_continue(response)
         else:
@@ -285,7 +292,9 @@ class HttpServer:
         self.gate = gate
         self.pages = dict(pages)
         self.origins = origins
-        self.open: dict[_Connection, None] = {}  # the oldest first
+        self.connections: dict[_Connection, None] = {}
+        self.is_stopping = False
+        self.open: dict[_Connection, None] = {}  # those that may be evicted, the oldest first
         self._connections_max = connections_max
         self._on_refused = on_refused
         self._server: Server | None = None
@@ -319,6 +328,15 @@ class HttpServer:
             del self.open[oldest]
             oldest.abort()
             self._on_refused()
+
+    async def finish(self) -> None:
+        """Stop listening, and wait until the requests that have begun to arrive are answered, for at most HTTP_REQUESTS_S."""
+        self.close()
+        self.is_stopping = True
+        for connection in list(self.connections):
+            connection.close_if_idle()
+        if not await wait_until(lambda: not self.connections, HTTP_REQUESTS_S):
+            logger.warning(f"stopping with unanswered {self.protocol} requests", {"count": len(self.connections)})
 
     def close(self) -> None:
         """Stop listening."""

@@ -32,12 +32,13 @@ class LeaderTracker:
         self._term_cluster_ms = 0  # the cluster time when this node's term began
         self._term_began_s = 0.0
         self._has_led = False  # since the last interruption
+        self.is_suspended = False  # the leader is about to resign
 
     @property
     def leader(self) -> NodeId:
         """The id of the leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
         status = self.status
-        if not status.is_reachable or (status.leader == self._replica.node and not status.settled):
+        if self.is_suspended or not status.is_reachable or (status.leader == self._replica.node and not status.settled):
             return NO_NODE
         return status.leader
 
@@ -52,6 +53,11 @@ class LeaderTracker:
     def term_elapsed_s(self) -> float:
         """The seconds since this node became the leader. It is meaningful only on the leader."""
         return self._replica.env.clock.monotonic() - self._term_began_s
+
+    def suspend(self) -> None:
+        """Report no leader until the current one has gone, so that the services hold their proposals for its successor."""
+        self.is_suspended = True
+        self._announce()
 
     def update(self, status: Status | None) -> None:
         """Act on the role and leader that the consensus engine reports. `status` is None if they have not changed."""
@@ -75,6 +81,7 @@ class LeaderTracker:
             self.begin_term()
         self.status = new
         if (old.leader, old.ballot) != (new.leader, new.ballot):
+            self.is_suspended = False
             if new.leader != NO_NODE:  # without a leader, pending proposals may still be applied, and clients have no better node
                 self.interrupt()
             replica.log("leader", leader=new.leader, ballot=new.ballot, role=new.role.name.lower())
@@ -82,6 +89,10 @@ class LeaderTracker:
             self.interrupt()  # pending proposals may never arrive
             replica.log("cannot reach the leader", leader=new.leader)
         self._has_led = self._has_led or new.settled
+        self._announce()
+
+    def _announce(self) -> None:
+        replica = self._replica
         if self.leader != self._announced_leader:
             self._announced_leader = self.leader
             replica.schedule()  # proposals that waited for a leader can continue

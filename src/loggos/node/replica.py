@@ -111,6 +111,7 @@ class Replica:
         self._alarm = Alarm(env.loop, self._tick)
         self._is_idle = False  # the next tick is more than TICK_MS away, so the engine's clock may be behind
         self.stopped = False
+        self._avoids_leading = False
         self._group_commit = GroupCommit(engine, self.outbox, env.clock, env.loop, self.schedule)
         self.writes_stopped = ""  # why writes are rejected after the replicas have diverged, or ""
         self._handlers = self._frame_handlers()
@@ -188,6 +189,11 @@ class Replica:
         """Give up leadership, for example before a planned stop, so that the others need not wait for a timeout."""
         self.engine.step_down(reason)
         self.schedule()
+
+    def avoid_leading(self, on: bool) -> None:
+        """Set whether this node lets the other voters go first in elections, as it also does while its disk is nearly full."""
+        self._avoids_leading = on
+        self.engine.prefer_others(on or not self.mesh.hello.has_space)
 
     def fatal(self, error: BaseException) -> None:
         """Stop the replica and report the error, unless it has already stopped."""
@@ -428,7 +434,9 @@ class Replica:
         """Pass queued linearizable reads to the consensus engine, and propose queued commands or forward them to the leader."""
         leader = self.leader
         if leader == NO_NODE:
-            return
+            if not (self.leader_tracker.is_suspended and self.leader_tracker.status.settled):
+                return
+            leader = self.node  # a leader that is about to resign still commits what it has accepted
         self._group_commit.check_chosen()
         if self.barriers.has_waiting:
             self.engine.read_barrier(self.barriers.start())
@@ -496,7 +504,7 @@ class Replica:
 
     def space_changed(self, is_low: bool, free_bytes: int) -> None:
         """Announce to the peers whether this node's disk space is low. While it is, the node leads only if no other voter can."""
-        self.engine.prefer_others(is_low)
+        self.engine.prefer_others(is_low or self._avoids_leading)
         self.metrics.count("disk_low" if is_low else "disk_room_again")
         reason = {"why": self.space.shortage} if is_low else {}
         self.log("disk nearly full" if is_low else "disk space recovered", free_bytes=free_bytes, **reason)

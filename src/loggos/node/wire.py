@@ -110,6 +110,7 @@ class Hello(msgspec.Struct, frozen=True):
     to: int = 0  # the node that it means to reach, whose address may have passed to another
     offer: ImportOffer | msgspec.UnsetType = msgspec.UNSET  # sent only before the first start of a cluster
     dropped_zxid: int | msgspec.UnsetType = msgspec.UNSET  # likewise: where its import ended, which yielded to another node's
+    is_stopping: bool | msgspec.UnsetType = msgspec.UNSET  # sent only during a planned stop (registrations/handover.py)
     # The id, joining slot and address of the other voters that are connected to it, by which moved nodes find each other.
     connected: tuple[tuple[int, int, str], ...] | msgspec.UnsetType = msgspec.UNSET
 

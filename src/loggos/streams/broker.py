@@ -145,6 +145,7 @@ class Broker(BaseLogListener):
         self.isr_shrinks = 0
         self.isr_expands = 0
         self.disk_writes = 0
+        self.is_stopping = False
 
     async def open(self) -> None:
         """Recover the partitions on this node's disk, and start following the cluster's metadata log.
@@ -160,6 +161,12 @@ class Broker(BaseLogListener):
         self._reconcile_all()
         self._sweep_soon()
         self.context.env.loop.call_later(PARTITION_REVIEW_MS / 1000, self._tick)
+
+    def end_fetch_waits(self) -> None:
+        """Have all Fetch requests answered without waiting for more records, because the broker is stopping."""
+        self.is_stopping = True
+        for partition in self.partitions.values():
+            partition.wake_readers()
 
     # --- following the metadata log ---------------------------------------------------------------------------------------------
 

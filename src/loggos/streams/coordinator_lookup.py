@@ -18,6 +18,7 @@ def coordinator_for(name: str, brokers: Table[int, BrokerRow]) -> int | None:
     Rendezvous hashing (Thaler and Ravishankar 1998) ensures that a broker that joins or leaves moves only its own share of the
     names.
     """
-    staying = [broker.node for broker in brokers if not broker.is_draining] or list(brokers.keys())
+    staying = [broker.node for broker in brokers if not broker.is_draining and not broker.is_in_maintenance]
+    staying = staying or [broker.node for broker in brokers if not broker.is_draining] or list(brokers.keys())
     data = name.encode()
     return max(staying, key=lambda node: (blake2b(data, digest_size=8, salt=b"%d" % node).digest(), node), default=None)

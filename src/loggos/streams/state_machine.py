@@ -14,6 +14,7 @@ from loggos.base.events import (
     LockBound,
     LockReleased,
     NodeDataAbandoned,
+    NodeMaintenanceChanged,
     NodeRemoved,
     NodeReplaced,
     RegistrationDraining,
@@ -63,6 +64,7 @@ class StreamsMachine(TableStateMachine):
         NodeRemoved,
         NodeReplaced,
         NodeDataAbandoned,
+        NodeMaintenanceChanged,
         TaskAdmitted,
         TaskEnded,
     )
@@ -82,7 +84,7 @@ class StreamsMachine(TableStateMachine):
         rules.update(self.quotas.rules)
         tables = (*topics, *self.groups.tables, *self.transactions.tables, self.quotas.quotas, self.topics.broker_settings)
         self.tasks: Table[int, LiveTask] = Table(LiveTask, lambda task: task.id)
-        super().__init__((*tables, self.topics.fenced_brokers, self.tasks), rules)
+        super().__init__((*tables, self.topics.fenced_brokers, self.tasks, self.topics.maintenance), rules)
 
     def _drop_topic(self, command: DropTopic, index: Index, stamps: Stamps) -> int:
         dropped = self.topics.rules[DropTopic](command, index, stamps)

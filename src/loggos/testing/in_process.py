@@ -20,11 +20,16 @@ class InProcessChild:
     def __init__(self, env: HostEnvironment, task: asyncio.Task[None]) -> None:
         self._env = env
         self._task = task
+        self._closing = asyncio.Lock()
+        self._is_closed = False
 
     async def wait(self) -> str:
         """Wait until the task that stands in for the child process has ended, release its resources, and return "stopped"."""
         await asyncio.wait([self._task])
-        await self._env.close()
+        async with self._closing:  # a stopping node has two waiters
+            if not self._is_closed:
+                self._is_closed = True
+                await self._env.close()
         return "stopped"
 
     def stop(self) -> None:

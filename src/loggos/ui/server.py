@@ -18,6 +18,7 @@ import uvicorn
 from starlette.types import ASGIApp
 
 from loggos.base.errors import ConfigError
+from loggos.base.stopping import HTTP_REQUESTS_S
 from loggos.host.logs import EventLog, capture_logging
 from loggos.node.config import is_host
 from loggos.security.profile import load_profile
@@ -110,6 +111,9 @@ def serve(settings: Settings, listener: socket.socket, stop: threading.Event, an
 
     def end_process() -> None:
         stop.wait()
+        deadline_s = time.monotonic() + HTTP_REQUESTS_S
+        while server.server_state.tasks and time.monotonic() < deadline_s:  # one task per request in progress
+            time.sleep(0.01)
         farewell = threading.Thread(target=sessions.close, daemon=True)
         farewell.start()
         farewell.join(STOP_S)

@@ -19,10 +19,11 @@ from typing import Final
 
 import msgspec
 
+from loggos.base.stopping import HTTP_REQUESTS_S, wait_until
 from loggos.host.signals import describe_exit_code
 from loggos.ui.settings import Settings
 
-STOP_TIMEOUT_S: Final = 2.0  # longer than the console takes to end its sessions
+STOP_TIMEOUT_S: Final = HTTP_REQUESTS_S + 2.0  # longer than the console takes to finish its requests and end its sessions
 PAUSE_S: Final = 1.0  # after a failure; a node without free descriptors cannot even reject a connection, and would spin
 CRASH_LOOP_S: Final = 60.0  # two deaths within this time suggest that the console dies while it starts, as without memory
 
@@ -102,12 +103,24 @@ class ConsoleSupervisor:
         self._watched.close()
         self._listener.close()
 
-    def stop(self) -> None:
-        """End the process, and free the port."""
+    async def finish(self) -> None:
+        """Do what `stop` does without blocking the event loop, whose node the console's last requests need."""
+        self._detach()
+        if (process := self._process) is not None:
+            process.terminate()
+            await wait_until(lambda: process.poll() is not None, STOP_TIMEOUT_S)
+            process.kill()
+        self.stop()
+
+    def _detach(self) -> None:
         if self._pause is not None:
             self._pause.cancel()
         if self._loop is not None:
             self._loop.remove_reader(self.fileno())
+
+    def stop(self) -> None:
+        """End the process, and free the port."""
+        self._detach()
         if self._process is not None:
             self._process.terminate()
             with suppress(subprocess.TimeoutExpired):

@@ -62,7 +62,7 @@ class Play(Client):
         return [each[key] for each in (await self.do("GET", "/", "GETNODES")).json]
 
 
-def story(nodes=3, racks="", security="", kind=Play, **section):
+def story(nodes=3, racks="", security="", kind=Play, limit_s=600, **section):
     """`racks`: a letter for each node. `security`: the mode of a secured cluster. `kind`: the class of the client."""
 
     class Cluster(FilesCluster):
@@ -88,7 +88,7 @@ def story(nodes=3, racks="", security="", kind=Play, **section):
                     while not told.done() and not world.failures:  # noqa: ASYNC110
                         await asyncio.sleep(0.5)
 
-                world.run(main(), limit_s=600)
+                world.run(main(), limit_s=limit_s)
                 for failure in world.failures:
                     raise failure.error
 

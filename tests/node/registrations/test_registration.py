@@ -124,9 +124,7 @@ def test_parts_register_serve_and_go_on_over_an_election() -> None:
         await asyncio.sleep(3 * LEASE_S)
         assert [parted.part(number) for number in others] == [part for part in parts if part.node in others]
         assert all(parted.registrations[number].is_confirmed() for number in others)
-        assert parted.part(leader.number).fence_reason is FenceReason.SILENT, (
-            "its node is gone, and nobody else knows what became of it"
-        )
+        assert parted.part(leader.number).fence_reason is FenceReason.STOPPED, "it was draining when its lease expired"
 
     in_simulation(scenario)
 

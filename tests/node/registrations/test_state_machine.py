@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import NodeRemoved, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import NodeMaintenanceChanged, NodeRemoved, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Outcome
 from loggos.node.registrations.state_machine import (
@@ -19,6 +19,9 @@ from loggos.node.registrations.state_machine import (
     NodeInfo,
     Register,
     RegistrationState,
+    ReleaseRestartTurn,
+    SetMaintenance,
+    TakeRestartTurn,
 )
 from tests.base.machine_suite import CHECKS, Check, Driver
 
@@ -35,6 +38,9 @@ def commands() -> st.SearchStrategy[bytes]:
         st.builds(Register, nodes, kinds, epochs, st.integers(0, 9), epochs, places, st.just((3, 4)), former),
         st.builds(ChangeState, nodes, kinds, epochs, st.sampled_from(RegistrationState), addresses),
         st.builds(Fence, nodes, kinds, epochs, st.sampled_from(FenceReason)),
+        st.builds(SetMaintenance, nodes, st.booleans()),
+        st.builds(TakeRestartTurn, nodes, st.integers(1, 9)),
+        st.builds(ReleaseRestartTurn, nodes),
     )
     return one.map(lambda command: command.encoded())
 
@@ -42,6 +48,40 @@ def commands() -> st.SearchStrategy[bytes]:
 @pytest.mark.parametrize("check", CHECKS)
 def test_tables(check: Check) -> None:
     check(MembersStateMachine, commands())
+
+
+def apply(machine, command, cluster_ms=0, level=6):
+    return machine.apply(Index(1), Stamps(0, cluster_ms, level), command.encoded(), True)
+
+
+def test_one_node_has_the_turn_to_restart_until_it_is_released_or_expires() -> None:
+    machine = MembersStateMachine()
+    holder = lambda node, cluster_ms: apply(machine, TakeRestartTurn(node, 100), cluster_ms).marks[0]
+    assert [holder(1, 0), holder(2, 50), holder(1, 90), holder(2, 189), holder(2, 190)] == [1, 1, 1, 1, 2]
+    apply(machine, ReleaseRestartTurn(1))
+    assert holder(1, 191) == 2
+    apply(machine, ReleaseRestartTurn(2))
+    assert holder(1, 192) == 1
+
+
+@pytest.mark.parametrize("change", [ChangeNodes((), (2,)), ChangeNodes((), (), replaced=(2,))])
+def test_maintenance_and_the_turn_do_not_pass_to_another_machine(change: ChangeNodes) -> None:
+    machine = MembersStateMachine()
+    events = lambda command: machine.events(apply(machine, command), [NodeMaintenanceChanged])
+    assert events(SetMaintenance(2, True)) == [NodeMaintenanceChanged(2, True)]
+    assert events(SetMaintenance(2, True)) == []
+    apply(machine, TakeRestartTurn(2, 100))
+    assert events(change) == [NodeMaintenanceChanged(2, False)]
+    assert machine.item_count() == 0
+
+
+@pytest.mark.parametrize(("level", "reason"), [(5, FenceReason.ENDED), (6, FenceReason.STOPPED)])
+def test_a_planned_stop_is_recorded_from_level_6_on(level: int, reason: FenceReason) -> None:
+    machine = MembersStateMachine()
+    draining = ChangeState(1, "data", 1, RegistrationState.DRAINING, ())
+    for command in (register(), draining, Fence(1, "data", 1, FenceReason.ENDED)):
+        apply(machine, command, level=level)
+    assert machine.registrations[1, "data"].fence_reason is reason
 
 
 def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew() -> None:
@@ -69,7 +109,7 @@ def test_a_part_has_the_epoch_of_its_entry_until_it_is_fenced_or_registers_anew(
     )
     assert heard(ChangeState(1, "data", 4, RegistrationState.DRAINING, at))[1] == [RegistrationDraining(1, "data", 4)]
     assert heard(Fence(1, "data", 4, FenceReason.ENDED))[1] == [RegistrationFenced(1, "data", 4)]
-    assert (machine.current(1, "data", 4), machine.registrations[1, "data"].fence_reason) == (None, FenceReason.ENDED)
+    assert (machine.current(1, "data", 4), machine.registrations[1, "data"].fence_reason) == (None, FenceReason.STOPPED)
     assert heard(register(4, life=9)) == (Outcome([0], [9]), []), "nobody need be told twice"
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from loggos.base.limits import PRODUCER_IDLE_MS, STREAMS_RETENTION_MS
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.batch_header import (
     HEADER,
@@ -45,6 +48,23 @@ async def write(log, batch):
     set_offset_and_epoch(batch, 0, log.end, 1)
     log.append(batch, header(batch))
     await flushed(log)
+
+
+def test_a_broker_that_restarts_twice_a_day_forgets_only_its_idle_producers(lives):
+    async def serve_briefly(store):
+        log = store.log(TOPIC, 0)
+        if not log.end:
+            append(log, producer=1, sequence=0)
+        append(log, producer=2, sequence=log.end - 1)
+        await asyncio.sleep(STREAMS_RETENTION_MS / 1000 + 1)
+        await store.close()
+        return set(log.producers.known)
+
+    known = []
+    for _ in range(6):
+        known.append(lives.run(serve_briefly))
+        lives.world.run(asyncio.sleep(PRODUCER_IDLE_MS / 2000), limit_s=PRODUCER_IDLE_MS)
+    assert known == [{1, 2}] * 4 + [{2}] * 2
 
 
 @pytest.mark.parametrize("has_checkpoint", [False, True])

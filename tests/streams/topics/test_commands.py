@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from hypothesis import strategies as st
 
-from loggos.base.events import RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import NodeMaintenanceChanged, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, NodeId, Stamps
 from loggos.base.limits import LEADERS_REVIEW_MS
 from loggos.base.state_machine import Command, Outcome
 from loggos.node.feature_levels import NEWEST_LEVEL
+from loggos.streams.coordinator_lookup import coordinator_for
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.changes import (
@@ -344,6 +345,32 @@ def commands() -> st.SearchStrategy[bytes]:
 @pytest.mark.parametrize("check", [check for check in CHECKS if check is not it_holds_nothing_at_first])
 def test_tables(check: Check) -> None:
     check(Peopled, commands())
+
+
+def test_a_broker_in_maintenance_leads_only_what_no_other_can() -> None:
+    cell = Cell(2)
+    cell.create(1, 2)
+    cell.topics.handle_event(NodeMaintenanceChanged(1, True))
+    cell.elect()
+    assert cell.partition.leader == 2 and cell.partition.in_sync == (1, 2)
+    cell.stop(1)
+    cell.start(1)
+    assert not cell.topics.can_elect_preferred(cell.partition)
+    assert {coordinator_for(str(group), cell.topics.brokers) for group in range(20)} == {2}
+    cell.drain(2)
+    assert cell.partition.leader == coordinator_for("group", cell.topics.brokers) == 1
+
+
+def test_partitions_return_soon_to_a_broker_that_was_shut_down() -> None:
+    cell = Cell(2)
+    cell.create(1, 2)
+    balancer = LeaderBalancer(cell.topics)
+    for change in (cell.drain, cell.stop, cell.start):
+        change(1)
+        _, due_ms = balancer.steps([], 0)
+    assert due_ms < LEADERS_REVIEW_MS / 10
+    cell.must(*balancer.steps([], due_ms)[0])
+    assert cell.partition.leader == 1
 
 
 def test_partitions_go_back_to_their_preferred_leaders_from_time_to_time() -> None:

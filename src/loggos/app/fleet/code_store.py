@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final, TypeVar
 
 from loggos.base.errors import InputError, LoggosError
+from loggos.base.polling import seconds_until_multiple
 from loggos.base.users import process_user
 from loggos.files.context import WEBHDFS
 from loggos.fleet.agent.launch import LaunchError
@@ -206,7 +207,7 @@ class CodeStore:
     async def _keep_sweeping(self) -> None:
         agent = self._agent
         while True:
-            await asyncio.sleep(SWEEP_S)
+            await asyncio.sleep(seconds_until_multiple(agent.env.clock.wall_ms(), SWEEP_S))
             if not agent.epoch:  # The tables may be out of date.
                 continue
             needed = self._needed()

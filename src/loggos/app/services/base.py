@@ -12,7 +12,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgspec
@@ -113,8 +113,9 @@ class DataServiceContext:
     - `locks`: binds its work to coordination locks.
     - `metrics`: its metrics, which the node's console exports.
     - `peer_check`: rejects connections of nodes that are not members of the cluster.
-    - `shutdown`: callbacks that run in reverse order when the node stops, but not when the process is killed. By then the
-      registration is draining, and a callback may wait up to PROCESS_STOP_MS for other nodes to take over.
+    - `before_drain`, `shutdown`: callbacks that run in reverse order when the node stops, before and after its registration
+      becomes draining, which makes other nodes take over. base/stopping.py has their deadlines.
+    - `can_commit`: returns False once a stopping node has no quorum, so that those callbacks do not wait for the log.
     """
 
     config: NodeConfig
@@ -132,6 +133,8 @@ class DataServiceContext:
     backups: BackupSource
     erasure: ErasureWorker
     peer_check: PeerCheck
+    before_drain: AsyncExitStack = field(default_factory=AsyncExitStack)
+    can_commit: Callable[[], bool] = lambda: True
 
     async def propose(self, command: Command, *, priority: Priority = Priority.METADATA, until_ms: int = 0) -> Outcome | None:
         """Propose a command to the service's state machine, and return its outcome, or None if the outcome is unknown.

@@ -143,8 +143,8 @@ class CoordinationNodeService(NodeService):
         }
 
     async def stop(self) -> None:
-        """Disconnect the ZooKeeper clients and stop the service."""
+        """Answer the ZooKeeper requests in flight, disconnect the clients and stop the service."""
         if self.listener is not None:
-            self.listener.close()
+            await self.listener.finish()
         if self.service is not None:
             self.service.stop()

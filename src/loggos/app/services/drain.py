@@ -13,7 +13,7 @@ from loggos.app.drain_progress import DrainProgress, DrainSurvey
 from loggos.app.proposals import OUTCOME_TIMEOUT_S, Proposer
 from loggos.app.services.base import ChildService, NodeService, ServiceContext
 from loggos.base.errors import NotReadyError
-from loggos.base.state_machine import CommandRejectedError
+from loggos.base.state_machine import Command, CommandRejectedError
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.context import paced, resolve_future
 from loggos.files.state_machine import FilesStateMachine
@@ -41,7 +41,7 @@ class PlacementService(NodeService):
         # A node that is built without one of the services has no data of that kind.
         self.topics = next((each.topics for each in machines if isinstance(each, StreamsMachine)), None) or Topics()
         self.blocks = next((each.blocks for each in machines if isinstance(each, FilesStateMachine)), None) or BlockManager()
-        self._fleet = next((each for each in machines if isinstance(each, FleetStateMachine)), None) or FleetStateMachine()
+        self.fleet = next((each for each in machines if isinstance(each, FleetStateMachine)), None) or FleetStateMachine()
         self._proposer: Proposer | None = None
 
     def attach(self, replica: Replica) -> None:
@@ -63,19 +63,19 @@ class PlacementService(NodeService):
 
     async def check_drain(self, node: int, *, reduce_replication: bool, accept_loss: bool) -> None:
         """Raise CommandRejectedError if `drain` with these arguments would be refused. Changes nothing."""
-        await self._catch_up(node)
+        await self.catch_up(node)
         if refusal := (await self._survey(Drain(node, reduce_replication, accept_loss))).refusal:
             raise CommandRejectedError(refusal)
         self._check_level()
 
     async def cancel_drain(self, node: int) -> None:
         """Return a draining node to service. It then takes its share of the data again."""
-        await self._catch_up(node)
+        await self.catch_up(node)
         await self._propose(CancelDrain(node))
 
     async def progress(self, node: int) -> DrainProgress:
         """Return what a node still has to hand over, and what its removal would cost. The node need not be draining."""
-        await self._catch_up(node)
+        await self.catch_up(node)
         drain = self._members.drain_of(node)
         survey = await self._survey(drain or Drain(node))
         return survey.result(is_draining=drain is not None and drain == self._members.drain_of(node))
@@ -86,10 +86,24 @@ class PlacementService(NodeService):
 
     async def _propose(self, command: StartDrain | CancelDrain) -> None:
         self._check_level()
-        self._proposer = self._proposer or Proposer(self._replica, MEMBERS)  # subscribed late, because it costs every batch time
-        await self._proposer.propose(command)
+        await self.propose(command)
 
-    async def _catch_up(self, node: int) -> None:
+    @property
+    def level(self) -> int:
+        """The cluster's feature level."""
+        return self._replica.level
+
+    @property
+    def leader(self) -> int:
+        """The id of the leader, or 0."""
+        return self._replica.leader
+
+    async def propose(self, command: Command) -> int:
+        """Propose a command to the state machine of the members, and return its result."""
+        self._proposer = self._proposer or Proposer(self._replica, MEMBERS)  # subscribed late, because it costs every batch time
+        return await self._proposer.propose(command)
+
+    async def catch_up(self, node: int) -> None:
         """Wait until this node has applied all committed log entries. Raises CommandRejectedError if `node` is not a member."""
         index: asyncio.Future[object] = self._context.env.loop.create_future()
         if self._replica.leader:
@@ -105,7 +119,7 @@ class PlacementService(NodeService):
         topics = self.topics
         blocks = self.blocks
         survey = DrainSurvey(drain, topics, broker_layout(self._context.config, self._members, topics), blocks.stores)
-        survey.add_tasks(self._fleet)
+        survey.add_tasks(self.fleet)
         all_blocks = blocks.all.walk()
         async for row in paced(topics.partitions.walk()):
             survey.add_partition(row)

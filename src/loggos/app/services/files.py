@@ -100,6 +100,8 @@ class FilesNodeService(DataService):
         host = context.config.host
         network = context.env.network
         web = await network.listen(host, context.section.port, listener.connection)
+        # A draining block store takes no blocks, and an upload may still need this one.
+        context.before_drain.push_async_callback(listener.finish, web, context.can_commit)
         blocks = await network.listen(host, context.section.block_port, files.peers.accept, nodes_only=True)
         maintenance = (
             reconciler.join(),

@@ -10,6 +10,7 @@ from typing import Any
 from loggos.app.services.base import NodeService, ServiceContext
 from loggos.fleet.commands import AGENT
 from loggos.node.registrations.failure_detector import FailureDetector
+from loggos.node.registrations.handover import LeaderHandover
 from loggos.node.registrations.state_machine import Registration
 from loggos.node.replica import Replica
 
@@ -26,18 +27,20 @@ class MembersNodeService(NodeService):
         self.failure_detector = FailureDetector(
             self._context.env, replica, self._context.members, self._context.config.node, self._context.is_process_down
         )
+        self.handover = LeaderHandover(replica, self._context.members)
 
     def status(self) -> dict[str, Any]:
         """Return the registered processes for the node's status. Data processes come first, where released clients look."""
         ordered = sorted(self._context.members.registrations, key=lambda registration: registration.kind == AGENT)
         registrations = [describe_registration(registration) for registration in ordered]
-        return {"parts": registrations} if registrations else {}
+        fields = {"parts": registrations, "in_maintenance": self._context.config.id in self._context.members.maintenance}
+        return {name: value for name, value in fields.items() if value}
 
     async def stop(self) -> None:
         """Wait briefly for the log to record that this node's child process has exited, and stop the failure detector."""
         if self._context.members.registrations:
             # Once the log records that the data process has exited, other nodes take over its work at once.
-            await self.failure_detector.wait_until_recorded()
+            await self.failure_detector.wait_until_recorded(self.handover.can_commit)
         self.failure_detector.stop()
 
 

@@ -174,6 +174,7 @@ class StreamsNodeService(DataService):
         from loggos.streams.erasure import KeyEraser
         from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, translated_addresses
         from loggos.streams.kafka.server import KafkaServer
+        from loggos.streams.kafka.shutdown import BrokerShutdown
         from loggos.streams.metrics import METRICS, BrokerMetrics
 
         broker = cls.broker(context)
@@ -201,6 +202,9 @@ class StreamsNodeService(DataService):
         host = context.config.host
         network = context.env.network
         kafka = await network.listen(host, context.section.port, listener.connection)
+        shutdown = BrokerShutdown(broker, listener, kafka, context.can_commit)
+        context.before_drain.push_async_callback(shutdown.finish_produces)
+        context.shutdown.push_async_callback(shutdown.hand_over)
         replicas = await network.listen(host, context.section.replica_port, broker.accept_leader, nodes_only=True)
         advertised = (Address(ADVERTISED, context.section.advertised_at(kafka.port)),) if context.section.advertised else ()
         translated = await translated_addresses(broker, kafka.port)

@@ -1,4 +1,4 @@
-"""The routes that list, drain and remove the cluster's nodes, and issue join tokens.
+"""The routes that list, maintain, drain and remove the cluster's nodes, and issue join tokens.
 
 Node ids are reused, so a call that changes a node also names the log slot in which that node joined. Each such call is safe to
 repeat.
@@ -36,6 +36,7 @@ class MemberView(msgspec.Struct, frozen=True):
     zone: str
     zookeeper: str
     console: str
+    is_in_maintenance: bool
 
 
 class MemberId(Arguments, frozen=True):
@@ -54,6 +55,19 @@ class Drain(MemberId, frozen=True):
     reduce_replication: bool = False
     accept_loss: bool = False
     dry_run: bool = False
+
+
+class Maintain(MemberId, frozen=True):
+    """The arguments of the admin API call that starts the maintenance of a node or, with `cancel`, ends it."""
+
+    cancel: bool = False
+
+
+class Restart(Arguments, frozen=True):
+    """The arguments of the admin API call that asks for a node's turn to restart or, with `release`, ends that turn."""
+
+    node: int
+    release: bool = False
 
 
 class TokenRequest(Arguments, frozen=True):
@@ -89,6 +103,7 @@ async def list_members(call: Call, arguments: Arguments) -> list[MemberView]:
             zone=zones.get(status.node, ""),
             zookeeper=zookeeper.get(status.node, ""),
             console=consoles.get(status.node, ""),
+            is_in_maintenance=status.node in node.members.maintenance,
         )
         for status in statuses
     ]
@@ -134,6 +149,29 @@ async def cancel_drain(call: Call, arguments: MemberId) -> None:
     call.audit("cancel drain", node=arguments.node)
 
 
+async def maintain(call: Call, arguments: Maintain) -> None:
+    """Start or end the maintenance of a node, in which it keeps its replicas and hands over its leaderships and tasks."""
+    await _require(call, arguments)
+    await call.node.maintenance.set_mark(arguments.node, is_in_maintenance=not arguments.cancel)
+    call.audit("end maintenance" if arguments.cancel else "start maintenance", node=arguments.node)
+
+
+async def show_maintenance(call: Call, arguments: MemberId) -> object:
+    """Return what a node in maintenance still has to hand over, and what would be unavailable without it."""
+    await _require(call, arguments)
+    return await call.node.maintenance.progress(arguments.node)
+
+
+async def restart(call: Call, arguments: Restart) -> object:
+    """Give a node the turn to restart if the cluster can spare it, or end its turn."""
+    if arguments.release:
+        return await call.node.maintenance.release_turn(arguments.node)
+    decision = await call.node.maintenance.request_turn(arguments.node)
+    if decision.granted:
+        call.audit("grant restart", node=arguments.node)
+    return decision
+
+
 async def remove(call: Call, arguments: MemberId) -> None:
     """Remove a node that has been drained (safety rule 42). It does nothing if the node is already gone."""
     if await _find(call, arguments) is None:
@@ -176,6 +214,9 @@ ROUTES: Final = {
     "members/progress": Route(Right.MONITOR, MemberId, show_progress),
     "members/drain": Route(Right.ADMIN, Drain, drain),
     "members/cancel-drain": Route(Right.ADMIN, MemberId, cancel_drain),
+    "members/maintain": Route(Right.ADMIN, Maintain, maintain),
+    "members/maintenance": Route(Right.MONITOR, MemberId, show_maintenance),
+    "members/restart": Route(Right.ADMIN, Restart, restart),
     "members/remove": Route(Right.ADMIN, MemberId, remove),
     "members/token": Route(Right.ADMIN, TokenRequest, issue_token),
     "members/revoke-tokens": Route(Right.ADMIN, Arguments, revoke_tokens),

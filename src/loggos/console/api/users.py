@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from loggos.app.proposals import OutcomeUnknownError
 from loggos.base.state_machine import Command
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
+from loggos.fleet.state_machine import FleetStateMachine
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
 from loggos.security.grants import WILDCARD, Grant, stored_host
 from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, RetireSecrets, RotateSecret, SetRoles
@@ -79,9 +80,24 @@ async def list_users(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
     ]
 
 
-async def remove_user(call: Call, arguments: Name) -> None:
-    """Remove a user and its grants, and close its connections."""
+async def remove_user(call: Call, arguments: Name) -> dict[str, list[str]]:
+    """Remove a user and its grants, and close its connections. Return the user's workloads, which keep running."""
     await change_and_audit(call, RemoveUser(arguments.name), "remove user", name=arguments.name)
+    return {"workloads": _running_workloads(call.node.placement.fleet, arguments.name)}
+
+
+def _running_workloads(fleet: FleetStateMachine, user: str) -> list[str]:
+    """Return the workloads in which a revision that a removed user applied is running, or will run again."""
+    names = []
+    for workload in fleet.workloads:
+        numbers = {task.revision for task in fleet.open_tasks_of(workload.name)}
+        spec = fleet.spec_of(workload)
+        if workload.replicas or spec.is_on_every_node or spec.cron:
+            numbers.add(workload.revision)
+        submitters = {fleet.revisions[workload.name, number].user for number in numbers}
+        if not workload.is_stopped and submitters & {user, f"{user} (removed)"}:
+            names.append(workload.name)
+    return sorted(names)
 
 
 async def rotate_secret(call: Call, arguments: Rotation) -> dict[str, str]:

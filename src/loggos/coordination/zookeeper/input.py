@@ -16,6 +16,7 @@ PIPELINE: Final = 2  # too many requests are unanswered
 OUTPUT: Final = 4  # the client does not read its replies
 LOG_FULL: Final = 8
 BUDGET: Final = 16  # the node's memory budget is exceeded, and this connection is among the heaviest
+STOPPING: Final = 32  # the node is stopping
 
 
 class InputBuffer:

@@ -13,11 +13,13 @@ from itertools import islice
 
 from loggos.base.interfaces import Network, Server
 from loggos.base.limits import CATCH_UP_WAIT_MS, CATCH_UP_WAIT_MS_MAX, CONNECT_DEADLINE_MS, IDLE_CONNECTION_SCAN_MAX
+from loggos.base.stopping import REQUESTS_S, wait_until
 from loggos.coordination.service import CoordinationService
 from loggos.coordination.zookeeper.close_events import NO_EVENT, REFUSED
 from loggos.coordination.zookeeper.connection import ZooKeeperConnection
+from loggos.coordination.zookeeper.input import STOPPING
 from loggos.coordination.zookeeper.interfaces import ManagedConnection
-from loggos.coordination.zookeeper.states import CONNECTING
+from loggos.coordination.zookeeper.states import CLOSED, CONNECTING
 
 
 class ZooKeeperServer:
@@ -49,11 +51,34 @@ class ZooKeeperServer:
         """Create the protocol for a new connection."""
         return ZooKeeperConnection(self)
 
-    def close(self) -> None:
-        """Stop listening and close all connections."""
+    async def finish(self) -> None:
+        """Stop listening, and close each connection once its requests are answered.
+
+        A client that always has requests outstanding is not read from in the second half of the allowed time.
+        """
+        self._stop_listening()
+        if not await wait_until(self._close_answered, REQUESTS_S / 2):
+            for connection in self.connections:
+                connection.input.pause(STOPPING)
+            await wait_until(self._close_answered, REQUESTS_S / 2)
+        self.close()
+
+    def _close_answered(self) -> bool:
+        """Close the connections without a request in progress, and return whether nothing is left to wait for."""
+        for connection in list(self.connections):
+            if not connection.outstanding and not connection.input.held:
+                connection.close("the node is stopping", event=NO_EVENT)
+        is_flushed = all(each.state == CLOSED and not each.output.transport.get_write_buffer_size() for each in self.connections)
+        return is_flushed or not self.service.accepts_sessions()
+
+    def _stop_listening(self) -> None:
         for server in self._servers:
             server.close()
         self._servers.clear()
+
+    def close(self) -> None:
+        """Stop listening and close all connections."""
+        self._stop_listening()
         for connection in list(self.connections):
             connection.close("the node is stopping", event=NO_EVENT)
 

@@ -30,11 +30,12 @@ from loggos.files.limits import (
     COPY_TRIES,
     DELETION_DELAY_MS,
     DISK_ERROR_BACKOFF_MS,
+    REBOOT_GRACE_S,
     RECONCILE_INTERVAL_MS,
 )
 from loggos.files.maintenance.fill_joined_node import take_share
 from loggos.files.service import FileService
-from loggos.files.state_machine import FILES, ChangeResult
+from loggos.files.state_machine import FILES, REGISTRATION, ChangeResult
 from loggos.node.log_listeners import BaseLogListener
 
 logger = logging.getLogger(__name__)
@@ -60,6 +61,7 @@ class BlockReconciler(BaseLogListener):
         self._epoch = 0  # the epoch in which this process has joined
         self._must_join = asyncio.Event()
         self._down_since_s: dict[int, float] = {}
+        self._rebooting: set[int] = set()  # the nodes that were shut down, until they serve blocks again
         self._gone: list[int] = []
         self._garbage: dict[int, float] = {}  # when each replica was first found to be unneeded
         self._fetch_queue: list[tuple[int, int]] = []  # a heap of (live replicas, block)
@@ -144,9 +146,7 @@ class BlockReconciler(BaseLogListener):
         These are the blocks that have changed or are due for a retry, or all blocks if the state of a data node has changed.
         """
         now_s = self._loop.time()
-        timeout_s = self._files.context.section.gone_after_s
-        self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}
-        gone = [node for node, since_s in self._down_since_s.items() if now_s - since_s >= timeout_s]
+        gone = self._find_gone(now_s)
         retries = {block_id: None for block_id, (_, at_s) in self._failed.items() if at_s <= now_s}
         due = self._changed | self._block_store.arrived | retries
         if self._stores_changed or gone != self._gone:
@@ -159,6 +159,21 @@ class BlockReconciler(BaseLogListener):
         for seen in (self._changed, self._stores_changed, self._block_store.arrived):
             seen.clear()
         return due
+
+    def _find_gone(self, now_s: float) -> list[int]:
+        """Return the nodes that have been down too long to wait for. A node in maintenance is waited for until that ends."""
+        members = self._files.context.members
+        self._down_since_s = {each.node: self._down_since_s.get(each.node, now_s) for each in self._stores if not each.is_live}
+        self._rebooting.intersection_update(self._down_since_s)
+        gone = []
+        for node, since_s in self._down_since_s.items():
+            registration = members.registrations.get((node, REGISTRATION))
+            if registration is not None and registration.is_shut_down:
+                self._rebooting.add(node)  # remembered, because the next process registers before it has opened its data
+            timeout_s = max(self._files.context.section.gone_after_s, REBOOT_GRACE_S if node in self._rebooting else 0)
+            if now_s - since_s >= timeout_s and node not in members.maintenance:
+                gone.append(node)
+        return gone
 
     def _reconcile(self, block_id: int) -> Command | None:
         """Queue a block for fetching to this node or deletion from it, if its metadata calls for that.

@@ -12,6 +12,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
+from loggos.base.polling import seconds_until_multiple
 from loggos.files.commands import Caller, Delete, Rename, UserChange
 from loggos.files.context import paced
 from loggos.files.namespace import traversal
@@ -69,7 +70,7 @@ async def run_emptier(files: FileService) -> None:
     Only the live data node with the lowest id does this work.
     """
     while minutes := files.context.section.trash_minutes:
-        await asyncio.sleep(60 * min(minutes, _CHECKPOINT_MINUTES))
+        await asyncio.sleep(seconds_until_multiple(files.env.clock.wall_ms(), 60 * min(minutes, _CHECKPOINT_MINUTES)))
         if files.has_joined.is_set() and files.is_first_live_node:
             async for change in paced(due_changes(files.machine.tree, files.superuser, files.env.clock.wall_ms(), minutes)):
                 await files.sender.send(change)

@@ -193,7 +193,7 @@ class HttpConnection(asyncio.Protocol):
 
     `handle` is called for each request, and `reject` for invalid HTTP. `connections` holds all open connections. `waits_since_s`
     is when the connection began to wait for its client, or None while the server is working. `is_idle` is true between two
-    requests. `on_end` is called after the connection's last request.
+    requests, and `is_streaming` while a long response is sent. `on_end` is called after the connection's last request.
     """
 
     def __init__(
@@ -214,6 +214,8 @@ class HttpConnection(asyncio.Protocol):
         self._traffic = traffic or HttpTraffic()
         self.waits_since_s: float | None = None
         self.is_idle = True
+        self.is_streaming = False
+        self._is_last_request = False
         self._received: deque[bytes] = deque()
         self._at = self._received_bytes = 0  # the consumed bytes of the first buffer; the unconsumed bytes of all buffers
         self._waiter: asyncio.Future[None] | None = None
@@ -331,6 +333,12 @@ class HttpConnection(asyncio.Protocol):
 
     # --- requests --------------------------------------------------------------------------------------------------------------
 
+    def close_after_request(self) -> None:
+        """Close the connection once the request that has begun to arrive, if there is one, is answered."""
+        self._is_last_request = True
+        if self.is_idle and not self._received:
+            self.transport.close()
+
     async def _serve(self) -> None:
         try:
             while await self._exchange():
@@ -368,10 +376,10 @@ class HttpConnection(asyncio.Protocol):
         request = HttpRequest(self, head)
         reply = await self._handle(request)
         withholds_body = request.awaits_continue and not request.has_ended
-        await self._send(request, reply, request.closes or withholds_body)
+        await self._send(request, reply, request.closes or withholds_body or self._is_last_request)
         if not request.has_ended and not withholds_body:
             await request.skip()
-        return not (request.closes or withholds_body)
+        return not (request.closes or withholds_body or self._is_last_request)
 
     async def _send(self, request: HttpRequest, reply: HttpResponse, closes: bool) -> None:
         is_chunked = reply.rest is not None and reply.size is None and not request.is_http_10
@@ -379,11 +387,13 @@ class HttpConnection(asyncio.Protocol):
         has_body = request.method != "HEAD"
         self.write([_head(reply, closes, is_chunked), *wrapped(reply.body if has_body else ())])
         if reply.rest is not None and has_body:
+            self.is_streaming = True
             async for buffers in reply.rest:
                 await asyncio.sleep(0)
                 while self._is_write_paused:
                     await self._wait()
                 self.write(wrapped(buffers))
+            self.is_streaming = False
             if is_chunked:
                 self.write([b"0\r\n\r\n"])
         while self._is_write_paused:

@@ -72,6 +72,7 @@ async def _in_two_steps(
     except FilesError:
         await call.files.read_barrier()
         check(call)
+    call.files.redirected_s = call.files.env.loop.time()
     host = call.request.headers["host"]
     scheme = "https" if call.is_encrypted or call.request.headers.get("x-forwarded-proto") == "https" else "http"
     is_signed_in = call.session is not None and call.session.caller is not None

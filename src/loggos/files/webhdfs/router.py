@@ -6,11 +6,14 @@ import asyncio
 import logging
 import re
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
 from loggos.base.errors import ClientError, InternalError
+from loggos.base.interfaces import Server
+from loggos.base.stopping import REDIRECT_S, STALLED_CLIENT_S, TRANSFERS_S, wait_until
 from loggos.files.context import WEBHDFS, address_of, paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import HTTP_IDLE_TIMEOUT_MS
@@ -31,6 +34,7 @@ from loggos.files.webhdfs.authentication import Authenticator
 from loggos.files.webhdfs.authorization import Authorizer, make_shared_ancestors
 from loggos.files.webhdfs.call import (
     PREFIX,
+    SECOND_STEP,
     Operations,
     WebHdfsCall,
     error_reply,
@@ -81,6 +85,7 @@ class WebHdfsServer:
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by operation
         self.traffic = HttpTraffic()
         self._monotonic = files.env.clock.monotonic
+        self._is_stopping = False
 
     def connection(self) -> asyncio.Protocol:
         """Return the protocol for an incoming connection.
@@ -108,6 +113,24 @@ class WebHdfsServer:
             old_s = self._files.env.loop.time() - HTTP_IDLE_TIMEOUT_MS / 1000
             for each in [each for each in self.connections if each.waits_since_s is not None and each.waits_since_s < old_s]:
                 self._close(each)
+
+    async def finish(self, listening: Server, can_commit: Callable[[], bool]) -> None:
+        """Reject further operations, and wait for those in progress. Without a quorum, only downloads can finish."""
+        self._is_stopping = True
+        loop = self._files.env.loop
+        await wait_until(lambda: loop.time() - self._files.redirected_s >= REDIRECT_S or not can_commit(), REDIRECT_S)
+        listening.close()
+
+        def may_finish(connection: HttpConnection) -> bool:
+            if connection.waits_since_s is not None and loop.time() - connection.waits_since_s > STALLED_CLIENT_S:
+                return False
+            return can_commit() or connection.is_streaming or connection.transport.get_write_buffer_size() > 0
+
+        for connection in list(self.connections):
+            connection.close_after_request()
+        await wait_until(lambda: not any(map(may_finish, self.connections)), TRANSFERS_S - REDIRECT_S)
+        if unfinished := sum(not connection.is_idle for connection in self.connections):
+            logger.warning("stopping with unfinished WebHDFS requests", {"count": unfinished})
 
     async def _handle(self, request: HttpRequest) -> HttpResponse:
         try:
@@ -153,6 +176,8 @@ class WebHdfsServer:
         method = call.method
         if (operation := OPERATIONS.get((method, call.op))) is None:
             raise unknown_operation(call)
+        if self._is_stopping and SECOND_STEP not in call.params:
+            raise FilesError(ErrorKind.RETRY, f"Node {self._files.node} is stopping: use another node")
         self.calls[call.op] += 1
         began_s = self._monotonic()
         try:

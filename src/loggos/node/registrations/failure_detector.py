@@ -12,15 +12,14 @@ fenced simply registers again. Without registrations, the detector is idle.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import NO_NODE, Index, NodeId
 from loggos.base.interfaces import Environment, Log, Priority
 from loggos.base.leases import LeaseClock, Leases
 from loggos.base.limits import DEREGISTER_WAIT_MS, FENCES_PER_TICK_MAX, HEARTBEAT_MS, REGISTRATION_RETRY_MS
+from loggos.base.stopping import wait_until
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.registrations.messages import LeaseAck, LeaseHeartbeat, decode, encode
 from loggos.node.registrations.state_machine import (
@@ -55,7 +54,6 @@ class FailureDetector(BaseLogListener):
         self._clock = LeaseClock(log)
         self._leases: Leases[RegistrationKey] = Leases()
         self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
-        self._exits_recorded = asyncio.Event()  # set when the log has recorded all those exits
         # Each registration's latest unacknowledged heartbeat, and its sender.
         self._unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]] = {}
         self._proposed_fences: dict[tuple[RegistrationKey, int], int] = {}  # when to repeat the fence for each epoch
@@ -78,15 +76,12 @@ class FailureDetector(BaseLogListener):
         self._fence_exited()
         self._schedule_tick()
 
-    async def wait_until_recorded(self) -> None:
+    async def wait_until_recorded(self, can_commit: Callable[[], bool]) -> None:
         """Wait until the replicated log records that this node's exited broker and block store processes are dead (fenced).
 
-        The wait ends after DEREGISTER_WAIT_MS at the latest, because there may be no leader.
+        The wait ends after DEREGISTER_WAIT_MS at the latest, or when `can_commit()` reports that there is no quorum.
         """
-        self._exits_recorded.clear()
-        if self._exited_registrations():
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._exits_recorded.wait(), DEREGISTER_WAIT_MS / 1000)
+        await wait_until(lambda: not self._exited_registrations() or not can_commit(), DEREGISTER_WAIT_MS / 1000)
 
     def is_fenced(self, kind: str, incarnation: int) -> bool:
         """Return whether the cluster has declared this node's broker or block store process dead (fenced), and has a leader.
@@ -120,8 +115,6 @@ class FailureDetector(BaseLogListener):
                 elif self._is_leader:
                     self._leases.grant(key, registration.timeout_ms, now_ms)  # its command counts as a heartbeat
             self._schedule_tick()
-            if not self._exited_registrations():
-                self._exits_recorded.set()
 
     def interrupted(self) -> None:
         """Allow the commands that fence dead brokers and block stores to be proposed to the log again at once.

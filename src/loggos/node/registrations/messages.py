@@ -1,4 +1,4 @@
-"""The heartbeats and metric reports between broker or block store processes and nodes. They bypass the log and may be lost."""
+"""The heartbeats and metric reports of child processes, and the messages of a hand-over. They bypass the log and may be lost."""
 
 from __future__ import annotations
 
@@ -35,17 +35,33 @@ class MetricsReport(_RegistrationMessage, frozen=True, tag="Measured"):
     metrics: tuple[Metric, ...]
 
 
-MemberMessage = LeaseHeartbeat | LeaseAck | MetricsReport
+class Resigning(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The leader of `ballot` is about to resign, so its followers should hold their proposals (handover.py)."""
+
+    ballot: int
+
+
+class Quiesced(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A follower's reply to `Resigning`: it has no proposal in flight."""
+
+    ballot: int
+
+
+class QuorumLost(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A stopping node's notice to its child processes that nothing can be committed, so that they do not wait for the log."""
+
+
+MemberMessage = LeaseHeartbeat | LeaseAck | MetricsReport | Resigning | Quiesced | QuorumLost
 _DECODER: Final[Any] = msgspec.msgpack.Decoder(MemberMessage)
 
 
 def encode(message: MemberMessage) -> bytes:
-    """Encode a heartbeat, an acknowledgement or a metrics report as MessagePack."""
+    """Encode a message as MessagePack."""
     return msgspec.msgpack.encode(message)
 
 
 def decode(message: bytes) -> MemberMessage | None:
-    """Decode a heartbeat, an acknowledgement or a metrics report. Return None for anything else, as a later release may send."""
+    """Decode a message. Return None for an unknown one, as a later release may send."""
     try:
         decoded: MemberMessage = _DECODER.decode(message)
     except msgspec.MsgspecError:
@@ -62,4 +78,4 @@ def concerns_process(message: bytes, kind: str) -> bool:
     decoded = decode(message)
     if isinstance(decoded, LeaseAck):
         return decoded.kind == kind
-    return isinstance(decoded, MetricsReport) and decoded.kind != kind
+    return isinstance(decoded, QuorumLost) or (isinstance(decoded, MetricsReport) and decoded.kind != kind)

@@ -109,7 +109,14 @@ class RegistrationManager(BaseLogListener):
     def drain(self) -> None:
         """Announce that this broker or block store is about to exit, so that other nodes take over its work first."""
         self._wanted = RegistrationState.DRAINING
+        self._proposed_ms = -REGISTRATION_RETRY_MS
         self._reconcile()
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the log lists this process as serving, and not as starting, draining or fenced."""
+        registration = self._machine.current(self._node, self._kind, self.epoch)
+        return registration is not None and registration.state is RegistrationState.LIVE
 
     def stop(self) -> None:
         """Stop sending heartbeats."""

@@ -49,11 +49,12 @@ class RegistrationState(IntEnum):
 
 
 class FenceReason(IntEnum):
-    """Why a registered process was fenced: it exited, or its heartbeats stopped."""
+    """Why a registered process was fenced: it exited, its heartbeats stopped, or it was shut down."""
 
     NOT = 0
     ENDED = 1  # its process exited
     SILENT = 2  # its lease expired
+    STOPPED = 3  # it was draining, so it is expected back; from MAINTENANCE_LEVEL on
 
 
 class Address(Record, frozen=True):
@@ -102,6 +103,11 @@ class Registration(Record, frozen=True):
     def is_fenced(self) -> bool:
         """Whether the cluster has declared this broker or block store process dead, and so rejects its commands."""
         return self.state is RegistrationState.FENCED
+
+    @property
+    def is_shut_down(self) -> bool:
+        """Whether the process is stopping or has stopped because it was asked to, as in a reboot."""
+        return self.state is RegistrationState.DRAINING or self.fence_reason is FenceReason.STOPPED
 
 
 class NodeInfo(Record, frozen=True):
@@ -325,7 +331,9 @@ class MembersStateMachine(TableStateMachine):
 
     def _fence(self, command: Fence, index: Index, stamps: Stamps) -> int:
         registration = self._require_current(command)
-        self.registrations.put(replace(registration, state=RegistrationState.FENCED, fence_reason=command.reason))
+        is_planned = registration.state is RegistrationState.DRAINING and stamps.level >= MAINTENANCE_LEVEL
+        reason = FenceReason.STOPPED if is_planned else command.reason
+        self.registrations.put(replace(registration, state=RegistrationState.FENCED, fence_reason=reason))
         self.emit(RegistrationFenced(registration.node, registration.kind, registration.epoch))
         return 0
 

@@ -119,4 +119,5 @@ class ProcessSupervisor:
             try:
                 await asyncio.wait_for(child.wait(), grace_s)
             except TimeoutError:
+                self._log("process killed", process=self._kind, why=f"it did not stop within {grace_s:g} s")
                 child.kill()

@@ -16,6 +16,7 @@ This module does not interpret requests; see apis.py.
 from __future__ import annotations
 
 import asyncio
+import math
 import struct
 from collections import deque
 from collections.abc import Callable, Container, Sequence
@@ -147,6 +148,28 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def has_buffered_input(self) -> bool:
         """Whether bytes have arrived that were not dispatched yet."""
         return self._buffered is not None
+
+    # --- the broker's shutdown --------------------------------------------------------------------------------------------------
+
+    def hold(self) -> None:
+        """Take no further requests. Responses are still sent."""
+        self._throttled_until = math.inf
+
+    def take_held_requests(self) -> None:
+        """Dispatch the requests that have arrived since `hold`, and hold later ones."""
+        self._throttled_until = 0.0
+        self._process_buffered()
+        self.hold()
+
+    def is_handling(self, key: int) -> bool:
+        """Return whether a request with this API key is in progress."""
+        return self._in_progress > 0 and self._last_key == key
+
+    @property
+    def has_unsent_responses(self) -> bool:
+        """Whether a request is in progress, or the socket has not accepted all of a response."""
+        has_had_requests = self._last_key >= 0  # a connection has no transport during its TLS handshake
+        return bool(self._waiting) or (has_had_requests and self._transport.get_write_buffer_size() > 0)
 
     # --- input ------------------------------------------------------------------------------------------------------------------
 

@@ -96,7 +96,7 @@ async def fetch(broker: Broker, request: Request) -> Response:
         if errors:
             broker.request_errors.update([("Fetch", code) for code in errors])
         left = deadline - loop.time()
-        if size.available >= min(message.min_bytes, max_bytes) or left <= 0 or errors or not partitions:
+        if size.available >= min(message.min_bytes, max_bytes) or left <= 0 or errors or not partitions or broker.is_stopping:
             size.count_as_sent()
             return {"responses": answers}
         moved = asyncio.Event()

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from loggos.base.interfaces import Buffer
-from loggos.base.limits import PRODUCER_CHANGES_MAX, TRANSACTIONS_UNREPLICATED_MAX
+from loggos.base.limits import PRODUCER_CHANGES_MAX, PRODUCER_IDLE_MS, TRANSACTIONS_UNREPLICATED_MAX
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.log.aborted import Aborted as Aborted
 from loggos.streams.log.aborted import AbortedIndex
@@ -88,6 +88,7 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True):
     ended: list[CompletedTransaction]
     expiry_period: int
     forgotten: int
+    period_began_ms: int = 0  # a release that lacks the field ignores it
 
 
 class Producers:
@@ -107,6 +108,7 @@ class Producers:
         self.truncations = 0
         self.is_complete = True  # False after a truncation that was too deep to undo, until producer_recovery.py has run
         self._expiry_period = 0
+        self._period_began_ms = 0  # on the wall clock, so that a period continues across restarts; 0 if unknown
         self._forgotten = -1  # the highest expired producer id; ids are issued in ascending order
 
     @property
@@ -256,6 +258,16 @@ class Producers:
         self._forgotten = _MAX_PRODUCER_ID
         self.is_complete = True
 
+    def expire_if_due(self, now_ms: int, start: int) -> bool:
+        """Call `expire_idle` once per PRODUCER_IDLE_MS of the wall clock, and return whether the state must be saved again."""
+        elapsed_ms = now_ms - self._period_began_ms
+        if not (self.known or self.aborted) or 0 <= elapsed_ms < PRODUCER_IDLE_MS:
+            return False
+        if self._period_began_ms and elapsed_ms > 0:  # otherwise the period's length is unknown, and it begins again
+            self.expire_idle(start)
+        self._period_began_ms = now_ms
+        return True
+
     def expire_idle(self, start: int = 0) -> None:
         """Forget the producers that have no open transaction and have appended nothing since the last call.
 
@@ -289,7 +301,7 @@ class Producers:
                 known[producer] = before
         ended = [each for each in self._ended if each.end <= end]
         aborted = self.aborted_index.unspilled(end)
-        return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._expiry_period, self._forgotten))
+        return msgspec.msgpack.encode(_Packed(known, aborted, ended, self._expiry_period, self._forgotten, self._period_began_ms))
 
     def unpack(self, packed: bytes, end: int) -> None:
         """Restore the producer state that `packed` serialised at the log end offset `end`.
@@ -304,4 +316,5 @@ class Producers:
         self.open = {producer: known.transaction_start for producer, known in found.known.items() if known.transaction_start >= 0}
         self._expiry_period = found.expiry_period
         self._forgotten = found.forgotten
+        self._period_began_ms = found.period_began_ms
         self._undo_floor = end

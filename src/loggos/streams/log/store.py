@@ -244,7 +244,14 @@ class PartitionStore:
         return self._segments.is_held()
 
     async def _apply_retention(self) -> None:
+        self.expire_producers(self._env.clock.wall_ms())
         await self.delete_expired(self._env.clock.wall_ms())
+
+    def expire_producers(self, now_ms: int) -> None:
+        """Forget the idle producers of all partitions. The next checkpoint saves that, so that a restart does not undo it."""
+        for log in self._logs.values():
+            if log.producers.expire_if_due(now_ms, log.start):
+                self._unsaved[log] = None
 
     async def _compact_due(self) -> None:
         await self.compact(self._env.clock.wall_ms())

@@ -191,7 +191,7 @@ class LocalReplica:
             self._broker.links[node].drop(remote)
         self._remotes.clear()
         self._fail_waiters(Code.NOT_LEADER_OR_FOLLOWER)
-        self._wake_readers()
+        self.wake_readers()
 
     def _fail_waiters(self, error: Code) -> None:
         """Fail all waiting produce requests. Their batches may or may not survive."""
@@ -430,7 +430,7 @@ class LocalReplica:
         """Complete the produce requests and wake the fetch requests that wait for the high watermark."""
         self._complete_waiters(ACKS_ALL)
         self._complete_waiters(ACKS_INTERNAL)
-        self._wake_readers()
+        self.wake_readers()
 
     def _complete_waiters(self, acks: int) -> None:
         """Respond to the waiting Produce requests with this `acks` setting whose batches have become durable enough for it.
@@ -479,7 +479,8 @@ class LocalReplica:
         """Unregister a callback that `add_waiter` registered to wait for more records."""
         self._readers.pop(wake, None)
 
-    def _wake_readers(self) -> None:
+    def wake_readers(self) -> None:
+        """Call the callbacks that `add_waiter` registered."""
         if self._readers:
             readers, self._readers = self._readers, {}
             for wake in readers:

@@ -21,12 +21,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.base.events import Event, RegistrationDraining, RegistrationFenced, RegistrationLive
+from loggos.base.events import Event, NodeMaintenanceChanged, RegistrationDraining, RegistrationFenced, RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import TOPIC_NAME_CHARACTERS_MAX
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Table
 from loggos.streams.topics.table_rows import (
+    BrokerMaintenance,
     BrokerRow,
     BrokerSettings,
     Counter,
@@ -140,6 +141,7 @@ class Topics:
         self.counters: Table[str, Counter] = Table(Counter, lambda counter: counter.name)
         self.broker_settings: Table[int, BrokerSettings] = Table(BrokerSettings, lambda broker_settings: broker_settings.node)
         self.fenced_brokers: Table[int, BrokerRow] = Table(BrokerRow, lambda broker: broker.node)  # from feature level 5 on
+        self.maintenance: Table[int, BrokerMaintenance] = Table(BrokerMaintenance, lambda mark: mark.node)  # from level 6 on
         self._named = self.topics.group(lambda topic: topic.name)
         self.led_by = self.partitions.group(lambda partition: partition.leader)
         self._led_in_epoch = self.partitions.group(lambda partition: (partition.leader, partition.leader_broker_epoch))
@@ -227,11 +229,12 @@ class Topics:
     def _with_clean_leader(self, partition: PartitionRow) -> PartitionRow | None:
         """Return the partition with a leader from its ISR, or None if no member is eligible.
 
-        A broker that is shutting down leads only if no other can.
+        A broker that is shutting down or in maintenance leads only if no other can.
         """
         present = [replica for replica in partition.isr if self.is_replica_live(replica)]
-        staying = [replica.node for replica in present if not self.brokers[replica.node].is_draining]
-        candidates = staying or [replica.node for replica in present]
+        ranks = {replica.node: self.brokers[replica.node].leader_rank for replica in present}
+        best_rank = min(ranks.values(), default=0)
+        candidates = [node for node, rank in ranks.items() if rank == best_rank]
         eligible = [node for node in partition.replicas if node in candidates]  # in order of preference
         if self.has_leader(partition) and partition.leader in eligible:
             return partition
@@ -255,16 +258,16 @@ class Topics:
         )
 
     def can_elect_preferred(self, partition: PartitionRow) -> bool:
-        """Return whether the preferred replica does not lead the partition, but is live, in the ISR and not shutting down."""
+        """Return whether the preferred replica does not lead the partition, but is live, in the ISR and in normal service."""
         first = partition.replicas[0]
         is_eligible = any(replica.node == first and self.is_replica_live(replica) for replica in partition.isr)
         leads = partition.leader == first and self.has_leader(partition)
-        return is_eligible and not leads and not self.brokers[first].is_draining
+        return is_eligible and not leads and not self.brokers[first].leader_rank
 
     # --- events from other state machines ---------------------------------------------------------------------------------------
 
     def handle_event(self, event: Event) -> bool:
-        """Update the list of live brokers when one registers, starts shutting down or is fenced.
+        """Update the list of live brokers when one registers, enters or leaves maintenance, starts shutting down or is fenced.
 
         Return whether the event was relevant.
 
@@ -272,7 +275,11 @@ class Topics:
         per command.
         """
         if isinstance(event, RegistrationLive) and event.part == DATA:
-            self.brokers.put(BrokerRow(event.node, event.epoch, event.directory))
+            is_marked = event.node in self.maintenance
+            self.brokers.put(BrokerRow(event.node, event.epoch, event.directory, is_in_maintenance=is_marked))
+            return True
+        if isinstance(event, NodeMaintenanceChanged):
+            self._set_maintenance(event)
             return True
         if not isinstance(event, RegistrationDraining | RegistrationFenced) or event.part != DATA:
             return False
@@ -284,6 +291,14 @@ class Topics:
         else:
             self.brokers.drop(event.node)
         return True
+
+    def _set_maintenance(self, event: NodeMaintenanceChanged) -> None:
+        if event.is_in_maintenance:
+            self.maintenance.put(BrokerMaintenance(event.node))
+        elif event.node in self.maintenance:
+            self.maintenance.drop(event.node)
+        if event.node in self.brokers:
+            self.brokers.put(replace(self.brokers[event.node], is_in_maintenance=event.is_in_maintenance))
 
     # --- commands ------------------------------------------------------------------------------------------------------------
 

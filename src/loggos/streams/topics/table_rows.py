@@ -24,6 +24,18 @@ class BrokerRow(Record, frozen=True):
     epoch: int
     directory: int
     is_draining: bool = False
+    is_in_maintenance: bool = False
+
+    @property
+    def leader_rank(self) -> int:
+        """0 in normal service, 1 in maintenance and 2 while shutting down. A broker leads only what none of a lower rank can."""
+        return 2 if self.is_draining else int(self.is_in_maintenance)
+
+
+class BrokerMaintenance(Record, frozen=True):
+    """The mark of a node in maintenance, which outlasts the restarts of its broker."""
+
+    node: int
 
 
 class Setting(Record, frozen=True):

@@ -8,7 +8,7 @@ from weakref import WeakKeyDictionary
 
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
-from loggos.base.limits import PRODUCER_IDLE_MS, TRANSACTION_END_WAIT_MS
+from loggos.base.limits import TRANSACTION_END_WAIT_MS
 from loggos.base.state_machine import Command
 from loggos.protocols.kafka.errors import Code
 from loggos.streams.groups.commands import OffsetCommit
@@ -57,7 +57,6 @@ class TransactionCoordinator:
         self.produce = TransactionVerifier(context.env, self.tables, self.barrier, join).produce
         self.check_partition = self._markers.check_partition
         self._partitions = broker.partitions
-        self._expired_s = self._loop.time()
         self._rebuilding: dict[PartitionLog, None] = {}
         self._changed = self.tables.ids.watch()
         self._waiting: dict[str, list[asyncio.Future[None]]] = {}  # requests that wait for a transaction to complete
@@ -89,16 +88,11 @@ class TransactionCoordinator:
     def tick(self) -> None:
         """Do the periodic upkeep of transactions and idempotent producers on this broker.
 
-        This retries recording written commit and abort markers in the cluster metadata, expires idle producers, and rebuilds a
-        partition's producer state from its log if a truncation has invalidated it.
+        This retries recording written commit and abort markers in the cluster metadata, and rebuilds a partition's producer state
+        from its log if a truncation has invalidated it.
         """
         self._markers.tick()
-        is_expiry_due = self._loop.time() - self._expired_s > PRODUCER_IDLE_MS / 1000
-        logs = [each.log for each in self._partitions.values()]
-        for log in logs if is_expiry_due else ():
-            log.producers.expire_idle(log.start)
-            self._expired_s = self._loop.time()
-        for log in logs:
+        for log in [each.log for each in self._partitions.values()]:
             if not log.producers.is_complete and log not in self._rebuilding:
                 self._rebuilding[log] = None
                 self._context.env.spawner.spawn(self._rebuild(log), "rebuild-producers")

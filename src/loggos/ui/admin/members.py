@@ -68,6 +68,19 @@ def drain_problems(drains: Mapping[int, Progress]) -> list[Problem]:
     ]
 
 
+def maintenance_problems(members: Sequence[Member]) -> list[Problem]:
+    """Return a reminder for each node in maintenance, which never ends by itself."""
+    return [
+        Problem(
+            f"Node {node} is in maintenance",
+            "it runs no tasks, and its blocks are not copied to other nodes while it is down",
+            f"when the work is done, run `loggos members maintain {node} --cancel`",
+            link("/members/show", id=node),
+        )
+        for node in [each["node"] for each in members if each.get("is_in_maintenance")]
+    ]
+
+
 def list_members(request: Request) -> View:
     """List the members, and say how many more voters may fail."""
     members = read_members(request)
@@ -83,7 +96,7 @@ def list_members(request: Request) -> View:
         "quorum": len(voters) // 2 + 1,
         "warnings": membership.voter_warnings(members),
         "drains": drains,
-        "problems": drain_problems(drains),
+        "problems": drain_problems(drains) + maintenance_problems(members),
         "membership": membership,
     }
     return View("admin/members.html", "Members", variables)
@@ -100,7 +113,7 @@ def show_member(request: Request) -> View:
     variables = {
         "member": member,
         "progress": progress,
-        "problems": drain_problems({member["node"]: progress} if progress else {}),
+        "problems": drain_problems({member["node"]: progress} if progress else {}) + maintenance_problems([member]),
         "obstacle": membership.removal_obstacle(members, member),
         "effects": effects,
         "membership": membership,

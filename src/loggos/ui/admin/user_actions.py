@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.client.grants import RESOURCES, grant_warnings, grants_still_allow, grants_to_revoke, make_grants, unknown_user
-from loggos.client.membership import blank_profile
+from loggos.client.membership import blank_profile, workloads_notice
 from loggos.ui.actions import Action, Done, Input
 from loggos.ui.admin.commands import command_words
 from loggos.ui.admin.users import load_grants
@@ -65,8 +65,8 @@ class RemoveUser(Action, frozen=True):
         return command_words("user rm", [self.name])
 
     def run(self, request: Request) -> Done:
-        request.clients.admin.call("users/remove", name=self.name)
-        return Done(f"Removed the user {self.name}.", "/users")
+        removal = request.clients.admin.call("users/remove", name=self.name)
+        return Done(f"Removed the user {self.name}. {workloads_notice(removal)}".rstrip(), "/users")
 
 
 class RotateSecret(Action, frozen=True):
