@@ -82,7 +82,7 @@ class FailoverResult:
     def add_tally(self, tally: dict[str, Any]) -> None:
         """Add the writers' counts of one round to those of the earlier rounds."""
         counts = {name: self.tally.get(name, 0) + count for name, count in tally.items() if isinstance(count, int)}
-        errors = Counter(self.tally.get("errors")) + Counter(tally.get("errors"))
+        errors: Counter[str] = Counter(self.tally.get("errors")) + Counter(tally.get("errors"))
         self.tally |= tally | counts | {"errors": dict(errors)}
 
 
