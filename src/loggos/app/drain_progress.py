@@ -136,7 +136,7 @@ class DrainSurvey:
             if any(task.is_active and task.health and task.node != self._node for task in fleet.open_tasks_of(name)):
                 self._block(f"task {name}", f"{name} moves once its other replicas are ready: see `loggos fleet why {name}`")
         # A singleton or a batch task has no pending successor. It stays where it is until another node has room.
-        others = [each for each in fleet.nodes if each.is_live and not each.is_draining and each is not node]
+        others = [each for each in fleet.nodes if each.is_open and each is not node]
         room = Room(fleet)
         gangs = {task.run for task in fleet.tasks_on(self._node) if fleet.spec_of(task).is_gang}
         movable = {run: can_restart_gang(fleet, fleet.runs[run]) for run in gangs}
