@@ -12,6 +12,7 @@ import subprocess
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -68,6 +69,7 @@ class RunnerClient:
         settings = RunnerSettings(
             str(self.layout.root), paths, ports, owner_pid, may_use_cgroups, is_detached=True, hang_ms=hang_ms
         )
+        self._hidden = paths  # sent with each task too, because a running runner may predate this configuration
         self._command = settings.command()
         self._may_start = may_start
         self._starting = asyncio.Lock()
@@ -86,7 +88,7 @@ class RunnerClient:
 
     async def start(self, launch: Launch) -> None:
         """Start a task, unless the runner already knows its id."""
-        values = launch_to_json(launch)
+        values = launch_to_json(replace(launch, hidden=(*launch.hidden, *self._hidden)))
         beside = {name: values.pop(name) for name in OPTIONAL_FIELDS if name in values}
         await self._call("start", launch=values, **beside)
 

@@ -54,6 +54,7 @@ class Launch:
     archive: str = ""  # the argument of `prepare` that is a file in `Layout.downloads`
     disk_mib: int = 0  # the most that its own directories may hold, or 0 for no limit
     watchdog_ms: int = 0  # if set, the command sends heartbeats (lib/hangs.py), and is killed after this long without one
+    hidden: tuple[str, ...] = ()  # paths that it must not read, besides those that the runner was started with
 
 
 @dataclass(frozen=True, slots=True)

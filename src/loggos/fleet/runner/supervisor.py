@@ -256,7 +256,8 @@ class Supervisor:
             os.setsid()
             close_descriptors(keep=[control.fileno(), self._shims_lock])
             runner = os.getppid()
-            Shim(launch, task.status.port, control, self._layout, task.cgroup, self._hidden, task.account).run()
+            hidden = [*self._hidden, *(Path(path).resolve() for path in launch.hidden)]
+            Shim(launch, task.status.port, control, self._layout, task.cgroup, hidden, task.account).run()
             if task.cgroup is not None and self._cgroup is not None:
                 task.cgroup.destroy()
                 if os.getppid() != runner:
