@@ -69,6 +69,7 @@ class NodeChild(ABC):
         self.kind = services[0].PROCESS
         self.members = MembersStateMachine()
         self.users = UsersStateMachine()
+        self.security_reports: SecurityReports | None = None
         self.failed: asyncio.Future[None] = env.loop.create_future()
 
     @abstractmethod
@@ -112,7 +113,7 @@ class NodeChild(ABC):
         """Set up TLS and authorization in this process, once `log` has started."""
         security = secure_process(self.config, self.env, self.users, log.read_barrier)
         if security.access.is_enabled:
-            SecurityReports(log, self.kind, security, self.env.entropy)
+            self.security_reports = SecurityReports(log, self.kind, security, self.env.entropy)
             log.subscribe(USERS, UsersListener(security.access))
             security.access.users_changed()
         return security

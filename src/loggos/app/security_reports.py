@@ -28,6 +28,7 @@ logger = logging.getLogger(__name__)
 
 CONTROL: Final = "control"
 CLIENTS_REPORTED_MAX: Final = 100  # per process, those with the most connections
+TASKS_REPORTED_MAX: Final = 100  # per agent
 ProcessId = tuple[int, str]  # a node, and CONTROL or the kind of a child process
 
 
@@ -38,6 +39,16 @@ class Inquiry(msgspec.Struct, frozen=True, tag="inquiry"):
     wants_clients: bool = False
     authorities: tuple[Authority, ...] = ()
     tests_write: bool = False
+    secures_tasks: bool = False
+
+
+class OutdatedTask(msgspec.Struct, frozen=True):
+    """A task of the fleet that has no profile, or one that lacks a CA of the cluster."""
+
+    task: int
+    workload: str
+    node: int
+    is_batch: bool
 
 
 class UnsecuredClient(msgspec.Struct, frozen=True):
@@ -65,6 +76,7 @@ class ProcessReport(msgspec.Struct, frozen=True, tag="report"):
     authorities: tuple[str, ...] = ()
     clients: tuple[UnsecuredClient, ...] = ()
     write_error: str = ""
+    tasks: tuple[OutdatedTask, ...] = ()
 
 
 _DECODER: Final = msgspec.msgpack.Decoder(Inquiry | ProcessReport)
@@ -82,6 +94,7 @@ class SecurityReports(BaseLogListener):
         self._security = security
         self._entropy = entropy
         self._collecting: dict[int, Callable[[ProcessId, ProcessReport], None]] = {}
+        self.outdated_tasks: Callable[[bool], tuple[OutdatedTask, ...]] = lambda secures_tasks: ()  # an agent sets it
         log.subscribe(USERS, self)
 
     async def ask(
@@ -92,13 +105,15 @@ class SecurityReports(BaseLogListener):
         wants_clients: bool = False,
         authorities: tuple[Authority, ...] = (),
         tests_write: bool = False,
+        secures_tasks: bool = False,
     ) -> dict[ProcessId, ProcessReport]:
         """Ask `processes` for their security status, and return the reports once all have answered, or after `timeout_s`.
 
         With `wants_clients`, the reports list plain and anonymous clients. If `authorities` is not empty, each node first makes
-        them its trusted CAs. With `tests_write`, each node tests whether it can write to its secrets directory.
+        them its trusted CAs. With `tests_write`, each node tests whether it can write to its secrets directory. With
+        `secures_tasks`, the agents begin to replace the replicas that have no profile.
         """
-        inquiry = Inquiry(self._entropy.below(1 << 62), wants_clients, authorities, tests_write)
+        inquiry = Inquiry(self._entropy.below(1 << 62), wants_clients, authorities, tests_write, secures_tasks)
         reports: dict[ProcessId, ProcessReport] = {}
         is_complete = asyncio.Event()
 
@@ -147,7 +162,8 @@ class SecurityReports(BaseLogListener):
         fingerprints = tuple(authority.fingerprint for authority in tls.contexts.trusted()) if tls is not None else ()
         clients = self._clients() if inquiry.wants_clients else ()
         write_error = self._write_error() if inquiry.tests_write else ""
-        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients, write_error)
+        tasks = self.outdated_tasks(inquiry.secures_tasks)[:TASKS_REPORTED_MAX]
+        return ProcessReport(inquiry.id, self._process, mode, fingerprints, clients, write_error, tasks)
 
     def _write_error(self) -> str:
         try:

@@ -11,6 +11,7 @@ import typer
 
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
+from loggos.base.task_identity import PROFILE_FILE, own_task
 from loggos.cli.fleet.connect import fleet_client
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption
 from loggos.protocols.service_watch import Replica, ServiceListing
@@ -61,7 +62,14 @@ def proxy(
         stop_s=stop_timeout,
         trusts_forwarded=trust_forwarded,
     )
-    run_proxy(listener, settings, fixed_services(route, policy) if route else fleet_client(cluster))
+    if route:
+        run_proxy(listener, settings, fixed_services(route, policy))
+    elif own_task(cluster) and os.environ.get("LOGGOS_WORKLOAD") == "proxy":
+        from loggos.client.fleet.proxy_client import ProxyClient
+
+        run_proxy(listener, settings, ProxyClient(cluster, Path(os.environ["LOGGOS_SECRETS"], PROFILE_FILE)))
+    else:
+        run_proxy(listener, settings, fleet_client(cluster))
 
 
 def fixed_services(routes: list[str], policy: str) -> list[ServiceListing]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -11,18 +13,25 @@ from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
 from loggos.cli.admin_options import ConsoleOption, ProfileOption, SecretsOption, secured_admin_client
-from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import JsonOption, YesOption, command_group
 from loggos.cli.tables import show
 
 if TYPE_CHECKING:
+    from loggos.client.admin_api import AdminClient
     from loggos.security.profile import Profile
 
 secure_app = command_group("Secure a running cluster, and rotate its certificate authority (CA).")
 
 ROTATION_TIMEOUT_S: Final = 120.0
 _FINGERPRINT_CHARS_SHOWN: Final = 12
-_OLD_TASKS: Final = "\nThat includes the fleet's tasks and proxies that started before {}: drain each node in turn first."
+TASKS_WAIT_S: Final = 300.0  # long enough for a replica to drain and for its successor to start
+_POLL_S: Final = 1.0
+
+WaitOption = Annotated[
+    float, Option("--wait", metavar="SECONDS", min=0, help="How long to wait for the next outdated task to end or be replaced")
+]
+ForceOption = Annotated[bool, Option("--force", help="Do not wait for outdated tasks, and cut them off from the cluster")]
 
 
 @secure_app.command()
@@ -75,22 +84,60 @@ def _show_status(nodes: list[dict[str, Any]]) -> None:
     if clients:
         print()
         show("unsecured clients", ("node", "client", "to", "problem", "connections"), clients)
+    tasks = [
+        (str(each["node"]), str(each["task"]), each["workload"]) for node in nodes for each in node.get("outdated_tasks", ())
+    ]
+    if tasks:
+        print()
+        show("tasks that lack a profile or a CA", ("node", "task", "workload"), tasks)
+
+
+def _take_step(api: AdminClient, route: str, wait_s: float, *, force: bool) -> Any:
+    """Make a call that cuts outdated tasks off, after waiting for them. The cluster refuses it, and names them, if any is left."""
+    from loggos.client.admin_api import AdminError
+
+    shown: list[dict[str, Any]] = []
+    deadline_s = 0.0
+    try:
+        while (tasks := api.call("security/renew-tasks")) and not force:
+            if tasks != shown:
+                counts = Counter((each["workload"], "to end" if each["is_batch"] else "to be replaced") for each in tasks)
+                warn("waiting for tasks: " + ", ".join(f"{count} of {name} {what}" for (name, what), count in counts.items()))
+                shown = tasks
+                deadline_s = time.monotonic() + wait_s
+            if time.monotonic() >= deadline_s:
+                break
+            time.sleep(_POLL_S)
+    except AdminError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        warn("the node runs an older release, which does not check for outdated tasks: restart the fleet's tasks yourself")
+        return api.call(route, timeout_s=ROTATION_TIMEOUT_S)
+    return api.call(route, timeout_s=ROTATION_TIMEOUT_S, force=force)
 
 
 @secure_app.command()
 def enforce(
-    profile: ProfileOption = None, console: ConsoleOption = "", secrets: SecretsOption = None, yes: YesOption = False
+    profile: ProfileOption = None,
+    console: ConsoleOption = "",
+    secrets: SecretsOption = None,
+    yes: YesOption = False,
+    wait: WaitOption = TASKS_WAIT_S,
+    force: ForceOption = False,
 ) -> None:
     """Require TLS and a user on every connection. This cannot be undone.
+
+    First, the fleet replaces the replicas that started without TLS, and the command waits for such batch tasks to end.
 
     Example: loggos secure enforce --profile admin.profile
     """
     api = secured_admin_client(profile, console, secrets)
     if not yes:
         _show_status(api.call("security/status"))
-        api.call("security/enforce", dry_run=True)
-        _confirm("\nThis shuts out all clients without TLS or a user, permanently." + _OLD_TASKS.format("their nodes had TLS"))
-    api.call("security/enforce")
+    api.call("security/enforce", dry_run=True)
+    if not yes:
+        _confirm("\nThis shuts out all clients without TLS or a user, permanently.")
+    _take_step(api, "security/enforce", wait, force=force)
     print('Security is enforced. In each configuration, set security.mode = "enforced" and remove `insecure`.')
 
 
@@ -101,6 +148,8 @@ def rotate_ca(
     console: ConsoleOption = "",
     secrets: SecretsOption = None,
     yes: YesOption = False,
+    wait: WaitOption = TASKS_WAIT_S,
+    force: ForceOption = False,
 ) -> None:
     """Replace the cluster's CA, in two steps.
 
@@ -112,10 +161,13 @@ def rotate_ca(
     from loggos.security.profile import load_advertised_profile
 
     api = secured_admin_client(profile, console, secrets)
-    if finish and not yes:
+    if finish:
         api.call("security/finish-rotation", timeout_s=ROTATION_TIMEOUT_S, dry_run=True)
-        _confirm("Clients that do not trust the next CA will be unable to connect." + _OLD_TASKS.format("the first step"))
-    settings = api.call("security/finish-rotation" if finish else "security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
+        if not yes:
+            _confirm("Clients that do not trust the next CA will be unable to connect.")
+        settings = _take_step(api, "security/finish-rotation", wait, force=force)
+    else:
+        settings = api.call("security/start-rotation", timeout_s=ROTATION_TIMEOUT_S)
     if profile is not None and secrets is None and api.profile is not None:
         _save(load_advertised_profile(profile), settings["ca"], profile)
     if finish:
@@ -123,7 +175,7 @@ def rotate_ca(
     else:
         print("The cluster trusts two CAs. Run `loggos secure update-profile` for every profile, write the settings of other")
         print("clients again with `loggos client-config`, and restart the clients. Then run `loggos secure rotate-ca --finish`.")
-        print("The fleet's tasks and proxies are clients too: before that, restart them by draining each node in turn.")
+        print("The fleet's services and proxies follow by themselves, and --finish waits for them.")
 
 
 @secure_app.command("update-profile")

@@ -15,6 +15,7 @@ from loggos.fleet.workloads import Pairs, QueueSpec, WorkloadSpec
 
 FLEET: Final = 6  # the state machine's id
 AGENT: Final = "agent"  # the kind of an agent's registration
+RESEAL_LEVEL: Final = 6  # the feature level of `Reseal`
 CONDITIONS_LEVEL: Final = 6  # the feature level of `Withhold`, `Renew`, rebalancing, and moves after a failed start
 
 
@@ -83,6 +84,15 @@ class RemoveSecret(Command, frozen=True, tag=7):
 
     name: str
     user: str = ""
+
+
+class Reseal(Command, frozen=True, tag=8):
+    """Stores the same value of a secret under another key, if its ciphertext still has the SHA-256 `former`. No task restarts."""
+
+    name: str
+    version: int
+    former: bytes
+    sealed: bytes
 
 
 class Offer(Command, frozen=True, tag=10):

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from loggos.base.task_identity import rejection_in_task
-from loggos.security.profile import Profile
+from loggos.security.node_location import LOCAL_CLIENT_ID
+from loggos.security.profile import InnerProfile, Profile
 
 _WRONG_SECRET: Final = "the user name or the secret is wrong"  # how a Loggos broker's rejection begins
 _FOREIGN_CERTIFICATE: Final = "certificate verify failed"  # OpenSSL's words
@@ -16,7 +17,8 @@ def librdkafka_settings(profile: Profile | None) -> dict[str, str]:
     """Return the settings with which librdkafka uses TLS and signs in as the profile's user, or none without a profile."""
     if profile is None:
         return {}
-    return {"ssl.ca.pem": profile.ca, **_sasl_settings(profile.user, profile.secret)}
+    local = {"client.id": LOCAL_CLIENT_ID} if isinstance(profile, InnerProfile) else {}
+    return {"ssl.ca.pem": profile.ca, **local, **_sasl_settings(profile.user, profile.secret)}
 
 
 def settings_like_kazoo(ca_file: str | None, digests: Sequence[str]) -> dict[str, str]:

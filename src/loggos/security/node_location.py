@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from loggos.base.addresses import join_address, split_address
 
 LOCATION_FILE: Final = "location.json"
+LOCAL_CLIENT_ID: Final = "loggos-local"  # by which a Kafka client says that it runs on the machine of a node behind NAT
 MOVES_MAX: Final = 1_024  # former addresses, which is enough for two moves of the largest cluster
 
 
@@ -48,7 +49,8 @@ class NodeLocation(msgspec.Struct, frozen=True):
 
 def read_location(secrets: Path | str) -> NodeLocation:
     """Return the record in a secrets directory, or an empty one if it cannot be read. The node rewrites it at its start."""
+    path = Path(secrets, LOCATION_FILE)
     try:
-        return msgspec.json.decode(Path(secrets, LOCATION_FILE).read_bytes(), type=NodeLocation)
+        return msgspec.json.decode(path.read_bytes(), type=NodeLocation) if path.is_file() else NodeLocation()
     except (OSError, ValueError, msgspec.MsgspecError):
         return NodeLocation()

@@ -82,12 +82,18 @@ class Profile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ConfigError(f"cannot write the profile {path}: {error.strerror}: choose another path") from None
 
 
+class InnerProfile(Profile, frozen=True):
+    """A profile that was loaded on the machine of a node behind NAT, and has that node's inner addresses."""
+
+
 def load_profile(path: Path | str) -> Profile:
     """Read a profile file in order to connect. Raises ConfigError with the cause, which never quotes the file's contents.
 
     A profile in a node's configuration directory gets the addresses at which this machine reaches the nodes at present.
     """
-    return load_advertised_profile(path).with_moved(location_beside(path).inner_addresses())
+    advertised = load_advertised_profile(path)
+    inner = advertised.with_moved(location_beside(path).inner_addresses())
+    return advertised if inner == advertised else InnerProfile(*msgspec.structs.astuple(inner))
 
 
 def load_advertised_profile(path: Path | str) -> Profile:

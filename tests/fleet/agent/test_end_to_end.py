@@ -214,4 +214,4 @@ def test_the_agents_of_a_secured_cluster_follow_a_rotation_of_the_ca(tmp_path):
         fleet.apply(service("plain", *SLEEP))
         (first,) = fleet.ready("plain")
         fleet.cli("secure", "rotate-ca", "--yes")
-        assert str(first["pid"]) in fleet.cli("fleet", "show", "plain", "--json").stdout
+        wait_for(lambda: any(task["id"] != first["id"] for task in fleet.tasks("plain", "ready")), "the successor")

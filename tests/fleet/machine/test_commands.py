@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from itertools import product
 from typing import Any
 
@@ -145,6 +146,19 @@ def test_revisions_history_and_versions_of_secrets_are_bounded() -> None:
     world.run(3)
     world.do(RemoveSecret("db"))
     assert not len(machine.secrets)
+
+
+def test_a_secret_is_resealed_in_place_unless_it_has_changed_or_the_level_is_too_low() -> None:
+    world = World()
+    world.do(SetSecret("db", b"first"))
+    world.apply(service(secrets=(SecretRef("db"),)), ticks=3)
+    reseal = user.Reseal("db", 1, sha256(b"first").digest(), b"again")
+    world.level = 5
+    assert "feature level" in rejection(world, reseal)
+    world.level = 6
+    world.do(reseal)
+    assert world.machine.secrets["db", 1].sealed == b"again" and world.workload().revision == 1
+    assert "has changed" in rejection(world, reseal)
 
 
 def placement(world: World, *tasks: int, node: int = 1, devices: tuple[int, ...] = ()) -> Place:

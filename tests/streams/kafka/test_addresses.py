@@ -14,7 +14,7 @@ from loggos.app.services.streams import Section, StreamsNodeService
 from loggos.base.errors import NotReadyError
 from loggos.node.registrations.state_machine import Address, Location, Registration, RegistrationState
 from loggos.streams.broker import Broker
-from loggos.streams.kafka.addresses import ADVERTISED, PROTOCOL, BrokerEndpoint, broker_endpoints
+from loggos.streams.kafka.addresses import ADVERTISED, INNER, OUTER, PROTOCOL, BrokerEndpoint, broker_endpoints
 from loggos.streams.kafka.metadata import controller_id, describe_cluster, metadata
 
 
@@ -25,11 +25,25 @@ def part(
     return Registration(node, "data", node, 1, 1, state, addresses=(Address(PROTOCOL, at), *told), place=place)
 
 
-def found(*parts: Registration, came_to: str = "10.0.0.9", fenced: bool = False, host: str = "0.0.0.0") -> list[BrokerEndpoint]:
-    broker: Any = SimpleNamespace(
-        context=SimpleNamespace(members=SimpleNamespace(registrations=parts), config=SimpleNamespace(host=host))
-    )
-    connection: Any = SimpleNamespace(local_address=(came_to, 1))
+def config_of(host: str, **fields: str) -> Any:
+    return SimpleNamespace(**{"host": host, "cluster": "c", "address": "", "inner_host": "", **fields})
+
+
+def connection_of(came_to: str, came_from: str = "10.0.0.50", is_on_node: bool = False) -> Any:
+    return SimpleNamespace(local_address=(came_to, 1), host=came_from, is_on_node=is_on_node, caller=None)
+
+
+def found(
+    *parts: Registration,
+    came_to: str = "10.0.0.9",
+    fenced: bool = False,
+    host: str = "0.0.0.0",
+    client: Any = None,
+    **fields: str,
+) -> list[BrokerEndpoint]:
+    context = SimpleNamespace(members=SimpleNamespace(registrations=parts), config=config_of(host, **fields))
+    broker: Any = SimpleNamespace(node=1, context=context)
+    connection = client or connection_of(came_to)
     return broker_endpoints(broker, connection, fenced=fenced)
 
 
@@ -74,10 +88,10 @@ def test_clients_that_come_before_any_broker_is_known_are_sent_away() -> None:
 def test_a_request_that_comes_just_before_the_first_broker_registers_is_answered(handler) -> None:
     """librdkafka's `list_topics` fails if its connection is closed."""
     members, topics = SimpleNamespace(registrations=[]), SimpleNamespace(brokers=[], topics=[])
-    site = SimpleNamespace(members=members, config=SimpleNamespace(host="127.0.0.1", cluster="c"))
+    site = SimpleNamespace(members=members, config=config_of("127.0.0.1"))
     includes = dict.fromkeys(["include_topic_authorized_operations", "include_cluster_authorized_operations"], False)
     message = SimpleNamespace(topics=[], endpoint_type=1, include_fenced_brokers=False, **includes)
-    ask = SimpleNamespace(message=message, version=12, connection=SimpleNamespace(local_address=("127.0.0.1", 1)))
+    ask = SimpleNamespace(message=message, version=12, connection=connection_of("127.0.0.1"))
 
     async def scenario():
         answer = asyncio.ensure_future(handler(SimpleNamespace(context=site, topics=topics, node=1), ask))
@@ -106,3 +120,24 @@ def test_what_is_no_address_is_not_advertised(wrong: str) -> None:
 def test_the_first_node_has_the_port_that_clients_expect() -> None:
     assert StreamsNodeService.local_section(2181).port == (9092 if is_free("127.0.0.1", 9092) else 2182)
     assert StreamsNodeService.local_section(2191).port == 2192
+
+
+def test_a_single_node_of_init_gives_out_its_advertised_host() -> None:
+    assert found(part(1, "one.test:9092"), address="one.test:2185")[0].host == "one.test"
+
+
+@pytest.mark.parametrize(
+    ("client", "hosts"),
+    [
+        (connection_of("127.0.0.1", "127.0.0.1"), ["127.0.0.1", "10.0.0.2"]),
+        (connection_of("192.168.0.2", "10.0.0.2", is_on_node=True), ["10.0.0.1", "127.0.0.1"]),
+        (connection_of("192.168.0.2", "10.0.0.2"), ["10.0.0.1", "10.0.0.2"]),  # another machine behind the same router
+    ],
+)
+def test_behind_nat_only_a_brokers_own_machine_gets_its_inner_address(client: Any, hosts: list[str]) -> None:
+    parts = []
+    for node in (1, 2):
+        at = f"10.0.0.{node}:9092"
+        addresses = (Address(PROTOCOL, at), Address(OUTER, at), Address(INNER, "127.0.0.1:9092"))
+        parts.append(Registration(node, "data", node, 1, 1, RegistrationState.LIVE, addresses=addresses))
+    assert [each.host for each in found(*parts, client=client, inner_host="127.0.0.1")] == hosts

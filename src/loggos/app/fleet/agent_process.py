@@ -107,6 +107,7 @@ class AgentProcess(NodeChild):
         from loggos.app.fleet.code_launch import CodeStep
         from loggos.app.fleet.code_store import CodeStore
         from loggos.app.fleet.image_launch import ImageStep
+        from loggos.app.fleet.renewal import TaskRenewal
         from loggos.fleet.secrets.credentials import TaskCredentials
         from loggos.fleet.secrets.store import SecretStore
 
@@ -115,7 +116,10 @@ class AgentProcess(NodeChild):
         credentials = TaskCredentials(agent, tls.contexts.client_bundle if tls is not None else None)
         self.code_store = CodeStore(agent)
         images = ImageStep(agent.section.directory, self.code_store)
-        return [CodeStep(agent, self.code_store), images, self._secret_store.deliver, credentials.admit]
+        renewal = TaskRenewal(agent, self.private_directory / "surroundings", tls, credentials, self._secret_store.reseal)
+        if self.security_reports is not None:
+            self.security_reports.outdated_tasks = renewal.report
+        return [renewal.record, CodeStep(agent, self.code_store), images, self._secret_store.deliver, credentials.admit]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

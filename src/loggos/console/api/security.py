@@ -11,7 +11,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from loggos.app.access import NodeTls
-from loggos.app.security_reports import CONTROL, ProcessId, ProcessReport
+from loggos.app.security_reports import CONTROL, OutdatedTask, ProcessId, ProcessReport
 from loggos.app.services.registry import client_ports
 from loggos.console.api.calls import ApiError, Arguments, Call, Right, Route
 from loggos.console.api.members import list_members
@@ -24,12 +24,17 @@ from loggos.security.grants import ADMIN_ROLE
 from loggos.security.state_machine import Enforce, UsersStateMachine
 
 REPORT_TIMEOUT_S: Final = 8.0
+TASKS_NAMED_MAX: Final = 10  # in one error
 
 
 class Step(Arguments, frozen=True):
-    """The arguments of an admin API call that cannot be undone. With `dry_run`, it only checks that it would not be refused."""
+    """The arguments of an admin API call that cannot be undone. With `force`, it may cut the fleet's tasks off.
+
+    With `dry_run`, it only checks that it would not be refused for any other reason than those tasks.
+    """
 
     dry_run: bool = False
+    force: bool = False
 
 
 def _tls(call: Call) -> NodeTls:
@@ -54,6 +59,23 @@ def _require_all(call: Call, reports: dict[ProcessId, ProcessReport]) -> None:
         raise ApiError(f"node {missing[0]} does not respond, and all nodes must take part: start it, or remove it", 409)
 
 
+def _outdated_tasks(reports: dict[ProcessId, ProcessReport]) -> list[OutdatedTask]:
+    return sorted((task for report in reports.values() for task in report.tasks), key=lambda task: task.task)
+
+
+def _require_current_tasks(reports: dict[ProcessId, ProcessReport], step: Step) -> None:
+    if (tasks := _outdated_tasks(reports)) and not step.force:
+        names = ", ".join(f"{task.workload} (task {task.task} on node {task.node})" for task in tasks[:TASKS_NAMED_MAX])
+        more = ", and others" if len(tasks) > TASKS_NAMED_MAX else ""
+        hint = "repeat it once they have ended or were replaced (see `loggos fleet why`), stop them, or add --force"
+        raise ApiError(f"this would cut running tasks off from the cluster: {names}{more}: {hint}", 409)
+
+
+async def renew_tasks(call: Call, arguments: Arguments) -> list[OutdatedTask]:
+    """Have the replicas replaced that lack a profile or a CA, and return all such tasks that still run."""
+    return _outdated_tasks(await _reports(call, secures_tasks=True))
+
+
 async def show_status(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
     """Return, for each node, its security mode, the fingerprints of its trusted CAs, and its clients without TLS or a user.
 
@@ -65,6 +87,7 @@ async def show_status(call: Call, arguments: Arguments) -> list[dict[str, Any]]:
         report = reports.get((node, CONTROL), ProcessReport(0, CONTROL, "down"))
         clients = [client for (sender, _), each in sorted(reports.items()) if sender == node for client in each.clients]
         nodes.append({"node": node, "mode": report.mode, "authorities": report.authorities, "unsecured_clients": clients})
+        nodes[-1]["outdated_tasks"] = [task for task in _outdated_tasks(reports) if task.node == node]
     return nodes
 
 
@@ -81,6 +104,7 @@ async def enforce(call: Call, arguments: Step) -> None:
     if not any(ADMIN_ROLE in user.roles for user in call.node.access.users.users):
         raise ApiError(f"no user has the role {ADMIN_ROLE}: run `loggos user add admin --role {ADMIN_ROLE}` first", 409)
     if not arguments.dry_run:
+        _require_current_tasks(await _reports(call, secures_tasks=True), arguments)
         await change_and_audit(call, Enforce(), "enforce security")
 
 
@@ -145,6 +169,7 @@ async def finish_rotation(call: Call, arguments: Step) -> dict[str, str]:
     if not older and any(report.authorities[0] != latest.fingerprint for report in reports.values()):
         raise ApiError("the nodes disagree on the signing CA: compare their secrets directories", 409)
     if not arguments.dry_run:
+        _require_current_tasks(reports, arguments)
         await _distribute(call, (latest, *older))
         await _distribute(call, (latest,))
         call.audit("finish CA rotation", fingerprint=latest.fingerprint)
@@ -176,6 +201,7 @@ async def _distribute(call: Call, authorities: tuple[Authority, ...]) -> None:
 
 ROUTES: Final = {
     "security/status": Route(Right.ADMIN, Arguments, show_status),
+    "security/renew-tasks": Route(Right.ADMIN, Arguments, renew_tasks),
     "security/enforce": Route(Right.ADMIN, Step, enforce),
     "security/client-settings": Route(Right.USER, Arguments, client_settings),
     "security/caller": Route(Right.USER, Arguments, describe_caller),

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
+
 from msgspec.structs import replace
 
 from loggos.base.events import TaskAdmitted
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.bounds import SEALED_BYTES_MAX, SECRETS_MAX, clipped
-from loggos.fleet.commands import Admit, RemoveSecret, SetSecret
+from loggos.fleet.commands import RESEAL_LEVEL, Admit, RemoveSecret, Reseal, SetSecret
 from loggos.fleet.handlers.revisions import RevisionSteps
 from loggos.fleet.table_rows import Secret
 from loggos.fleet.validation import NAME_RULE, is_name
@@ -73,6 +75,15 @@ class SecretHandlers(RevisionSteps):
             if key[1] not in in_use:
                 self.secrets.drop(key)
         return version
+
+    def _reseal(self, command: Reseal, index: Index, stamps: Stamps) -> int:
+        if stamps.level < RESEAL_LEVEL:
+            raise CommandRejectedError(f"a secret can be encrypted again only from feature level {RESEAL_LEVEL} on")
+        secret = self.secrets.get((command.name, command.version))
+        if secret is None or hashlib.sha256(secret.sealed).digest() != command.former or len(command.sealed) > SEALED_BYTES_MAX:
+            raise CommandRejectedError(f"the secret {command.name[:80]!r} has changed since it was read")
+        self.secrets.put(replace(secret, sealed=command.sealed))
+        return 0
 
     def _remove_secret(self, command: RemoveSecret, index: Index, stamps: Stamps) -> int:
         name = command.name

@@ -33,24 +33,33 @@ class TaskCredentials:
 
     async def admit(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Commit the task's admission, and add its profile to the launch. This is a launch step."""
-        context = self._context
         if self._trusted_cas is None and not spec.may_submit:
             await self._commit(task, b"")
             return launch
-        password = format_secret(context.env.entropy.token(SECRET_BYTES))
-        await self._commit(task, hash_secret(password.encode()))
         if self._trusted_cas is None:  # the password stands in for the node's token (safety rule F11)
+            password = await self._issue_password(task)
             return dataclasses.replace(launch, files={**launch.files, SUBMIT_TOKEN_FILE: password.encode()})
+        files = {**launch.files, PROFILE_FILE: await self.issue_profile(task)}
+        path = Layout(Path(self._context.section.directory)).secrets(task.id) / PROFILE_FILE
+        return dataclasses.replace(launch, files=files, environment={"LOGGOS_PROFILE": str(path), **launch.environment})
+
+    async def issue_profile(self, task: Task) -> bytes:
+        """Give a task of a secured node a further password, and return a profile with it. Raises LaunchError."""
         from loggos.security.profile import Profile  # imported late: it needs `ssl`
 
+        assert self._trusted_cas is not None
+        context = self._context
+        password = await self._issue_password(task)
         login = context.access.users.task_logins.table.get(task.id)
         if login is None:
             raise LaunchError("the user who submitted it has been removed: submit it again as another user")
         consoles = (context.config.seen_locally(context.config.console_address),) if context.config.console_address else ()
-        profile = Profile(tuple(context.client_addresses()), consoles, login.user, password, self._trusted_cas())
-        files = {**launch.files, PROFILE_FILE: profile.to_toml().encode()}
-        path = Layout(Path(context.section.directory)).secrets(task.id) / PROFILE_FILE
-        return dataclasses.replace(launch, files=files, environment={"LOGGOS_PROFILE": str(path), **launch.environment})
+        return Profile(tuple(context.client_addresses()), consoles, login.user, password, self._trusted_cas()).to_toml().encode()
+
+    async def _issue_password(self, task: Task) -> str:
+        password = format_secret(self._context.env.entropy.token(SECRET_BYTES))
+        await self._commit(task, hash_secret(password.encode()))
+        return password
 
     async def _commit(self, task: Task, verifier: bytes) -> None:
         outcome = await self._context.propose(Admit(self._context.config.id, self._context.epoch, task.id, verifier))

@@ -43,6 +43,11 @@ def protection_of(sealed: bytes, keys: Sequence[bytes]) -> Protection:
     return Protection.KEY_MISSING if key is None else Protection.NONE if key == PUBLIC_KEY else Protection.ENCRYPTED
 
 
+def has_former_key(sealed: bytes, keys: Sequence[bytes]) -> bool:
+    """Return whether a node with these `keys` can read a value, but would seal it with another key."""
+    return bool(keys) and _key_of(sealed, keys) not in (None, keys[0])
+
+
 def seal(name: str, value: bytes, keys: Sequence[bytes], nonce: bytes) -> bytes:
     """Encrypt the value of the secret `name` with the first of the node's `keys`. `nonce` must be random."""
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # imported late: it costs an idle agent 8 MiB

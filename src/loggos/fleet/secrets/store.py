@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import hashlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -11,9 +12,9 @@ from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.api.calls import Arguments, Call, FleetApiError, FleetRight, Route
 from loggos.fleet.api.proposals import commit
 from loggos.fleet.api.rights import allows
-from loggos.fleet.commands import RemoveSecret, SetSecret
+from loggos.fleet.commands import RESEAL_LEVEL, RemoveSecret, Reseal, SetSecret
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.secrets.sealing import NONCE_BYTES, VALUE_BYTES_MAX, protection_of, seal, unseal
+from loggos.fleet.secrets.sealing import NONCE_BYTES, VALUE_BYTES_MAX, has_former_key, protection_of, seal, unseal
 from loggos.fleet.table_rows import Secret, Task
 from loggos.fleet.workloads import WorkloadSpec
 
@@ -61,6 +62,23 @@ class SecretStore:
             except ConfigError as error:
                 raise LaunchError(str(error)) from None
         return dataclasses.replace(launch, files=files)
+
+    async def reseal(self) -> bool:
+        """Encrypt with the current key what was set under an earlier CA, or without security. Return whether all is done."""
+        context = self._context
+        keys = self._keys()
+        for secret in [each for each in context.machine.secrets if has_former_key(each.sealed, keys)]:
+            if context.log.level < RESEAL_LEVEL:
+                return False
+            try:
+                value = unseal(secret.name, secret.sealed, keys)
+            except ConfigError:  # it is damaged, which the tasks that need it report
+                continue
+            sealed = seal(secret.name, value, keys, context.env.entropy.token(NONCE_BYTES))
+            outcome = await context.propose(Reseal(secret.name, secret.version, hashlib.sha256(secret.sealed).digest(), sealed))
+            if outcome is None or not outcome.is_done:
+                return False
+        return True
 
     def _latest(self) -> dict[str, Secret]:
         return {secret.name: secret for secret in sorted(self._context.machine.secrets, key=lambda each: each.version)}

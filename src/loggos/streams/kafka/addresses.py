@@ -1,7 +1,7 @@
 """Decides which broker addresses are advertised to Kafka clients. The first rule that applies is used:
 
 - For a broker behind NAT, and a client on that broker's machine: its inner address, since the NAT may not hairpin. Other brokers
-  recognise only the fleet's tasks as such clients, because further machines may share the translated address.
+  recognise only tasks and the client id "loggos-local", because further machines may share the translated address.
 - The `advertised` address in the node's configuration.
 - If all brokers of a cluster with [voters] share one host, and this one listens on a wildcard address: the local address of the
   client's connection, with each broker's own port. A cluster in a container is then reached the same way as the client came in.
@@ -52,7 +52,7 @@ def _inner_addresses(broker: Broker, connection: KafkaConnection, registrations:
     """Return the inner address of the broker behind NAT on whose machine the client runs, by node id, or nothing."""
     if connection.host == connection.local_address[0] == broker.context.config.inner_host:
         own = [each for each in registrations if each.node == broker.node]
-    elif connection.is_task or (connection.caller is not None and connection.caller.principal.credential < 0):
+    elif connection.is_on_node or (connection.caller is not None and connection.caller.principal.credential < 0):
         own = [each for each in registrations if (at := _address_of(each, OUTER)) and split_address(at)[0] == connection.host]
     else:
         return {}

@@ -91,7 +91,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     user: str = ANONYMOUS
     caller: Caller | None = None
-    is_task = False  # its client id names a task of the fleet
+    is_on_node = False  # its client id says that it runs on some node's machine, as a task does
     _frame_bytes = FRAME_BYTES  # a secured connection changes these two while its client signs in
     _parse = RawRequest
 
