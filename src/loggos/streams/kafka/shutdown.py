@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from loggos.base.interfaces import Server
 from loggos.base.stopping import PARTITION_LEADERS_S, REQUESTS_S, wait_until
@@ -40,7 +41,7 @@ class BrokerShutdown:
     async def hand_over(self) -> None:
         """Wait for other brokers to lead, and answer the remaining requests. The broker's registration must be draining."""
         broker = self._broker
-        movable = lambda: movable_leaderships(broker.topics, broker.node)
+        movable = partial(movable_leaderships, broker.topics, broker.node)
         if not await wait_until(lambda: not self._can_commit() or not movable(), PARTITION_LEADERS_S):
             logger.warning("stopping before all partitions have another leader", {"partitions": movable()})
         broker.end_fetch_waits()
