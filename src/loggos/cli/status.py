@@ -149,8 +149,10 @@ def _fleet_service(configured: str, document: dict[str, Any], timeout_s: float) 
     own = _own_registration(document, "agent")
     fleet = document.get("fleet", {})
     address = own.get("addresses", {}).get("fleet", configured)
-    if "agent" in document.get("crash_loops", ()) or own.get("state") == "fenced":
+    if "agent" in document.get("crash_loops", ()) or own.get("state") == "fenced" or fleet.get("lacks_runner"):
         health = DOWN
+    elif fleet.get("unavailable"):
+        health = "takes no tasks"
     elif fleet.get("waits_for"):
         health = f"waits for {fleet['waits_for']}"
     else:
@@ -160,7 +162,8 @@ def _fleet_service(configured: str, document: dict[str, Any], timeout_s: float) 
             and probe(_probed(address, configured) if current_profile() else address, HTTP, timeout_s) is None
             else UNREACHABLE
         )
-    return {"address": address, "health": health, **({"limits": fleet["limits"]} if fleet.get("limits") else {})}
+    details = {"limits": fleet.get("limits"), "cause": fleet.get("unavailable")}
+    return {"address": address, "health": health, **{key: value for key, value in details.items() if value}}
 
 
 def exit_code(nodes: list[dict[str, Any]]) -> int:

@@ -67,6 +67,8 @@ def _process_problems(node: dict[str, Any]) -> Iterator[str]:
 
 
 def _health(service: dict[str, str]) -> str:
+    if "cause" in service:
+        return escape_controls(f"{service['health']}: {service['cause']}")
     return escape_controls(f"{service['health']}, limits by {service['limits']}") if "limits" in service else service["health"]
 
 

@@ -202,6 +202,17 @@ def test_a_node_that_is_short_of_disk_keeps_its_replica_and_holds_up_no_update(s
     assert world.where() == {1: 1, 2: 1, 3: 1} and {task.revision for task in world.open()} == {2}
 
 
+@pytest.mark.parametrize(("nodes", "rollout"), [(1, RolloutState.ROLLING), (2, RolloutState.DONE)])
+def test_a_replica_that_stays_unready_on_a_full_disk_moves_or_waits(nodes, rollout):
+    world = Fleet(nodes)
+    world.apply(service(), ticks=3)
+    world.hung.add(2)
+    world.apply(service(command="serve 2"), ticks=2)
+    world.report(world.machine.tasks[2].node, Condition.LOW_DISK)
+    world.run_serving(30, at_least=1)
+    assert (world.workload().revision, world.workload().rollout) == (2, rollout)
+
+
 @pytest.mark.parametrize("is_disk_full", [True, False])
 def test_a_crash_uses_no_retry_only_on_a_full_disk(is_disk_full):
     world = Fleet()

@@ -437,7 +437,7 @@ class ServicePlanner:
 
     def start_failure(self, step: Step, task: Task) -> str:
         """Return how a replica that is on a node has failed to get ready, or ""."""
-        if task.is_ready or not step.machine.is_visible(task):
+        if task.is_ready or not step.machine.is_visible(task) or step.is_short_of_disk(task):
             return ""
         if task.state is TaskState.PLACED:
             is_late = step.has_passed(task.since_ms + PREPARE_MS_MAX)

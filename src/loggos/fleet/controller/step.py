@@ -50,12 +50,20 @@ class Step:
         return task.is_published and self.machine.is_visible(task)
 
     def is_displaced(self, task: Task) -> bool:
-        """Return whether a task should leave its node, which is draining or vacating, or on whose full disk it crashes."""
+        """Return whether a task should leave its node, which is draining or vacating, or on whose full disk it fails."""
         node = self.machine.nodes.get(task.node)
         if node is None:
             return False
-        is_failing = node.condition is Condition.LOW_DISK and task.restarts > 0 and not task.is_ready
-        return node.is_draining or node.is_vacating or (is_failing and self.fits(self.spec, self.open_nodes(self.spec)))
+        if node.is_draining or node.is_vacating:
+            return True
+        if not self.is_short_of_disk(task) or task.run or not task.unready_ms:
+            return False
+        is_failing = task.restarts > 0 or self.has_passed(task.unready_ms + self.spec.timing.start_ms)
+        return is_failing and self.fits(self.spec, self.open_nodes(self.spec))
+
+    def is_short_of_disk(self, task: Task) -> bool:
+        """Return whether a task that is not tied to its node is on one whose disk may make it fail."""
+        return self.machine.nodes[task.node].condition is Condition.LOW_DISK and not self.spec.is_on_every_node
 
     def must_vacate(self, task: Task) -> bool:
         """Return whether a task has to leave its node even if it fits nowhere else."""
