@@ -392,9 +392,9 @@ def test_more_replicas_for_an_overloaded_service_are_not_reverted() -> None:
 
 
 def overload(world: World, task: int = 1) -> None:
-    """Make a replica unready. Its agent reports nothing further, so it stays so."""
+    """Make a replica unready for good."""
     host = world.hosts[world.machine.tasks[task].node]
-    host.adopts = False
+    world.hung.add(task)
     world.do(Report(host.node, host.epoch, task, pid=task, health="it did not answer within 2 s"))
 
 
