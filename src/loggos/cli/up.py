@@ -329,6 +329,7 @@ class ClusterSupervisor:
         """Handle the status messages that the nodes have written to their pipes, waiting for one at most `timeout_s`."""
         watched = [child.pipe for child in self.children if child.pipe >= 0]
         if self._console is not None:
+            self._console.check()
             watched.append(self._console.fileno())
         readable, _, _ = select.select(watched, [], [], timeout_s)
         if self._console is not None and self._console.fileno() in readable and not self.stopping:

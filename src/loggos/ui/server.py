@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import socket
@@ -20,6 +21,7 @@ from starlette.types import ASGIApp
 from loggos.base.errors import ConfigError
 from loggos.base.stopping import HTTP_REQUESTS_S
 from loggos.host.logs import EventLog, capture_logging
+from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
 from loggos.node.config import is_host
 from loggos.security.profile import load_profile
 from loggos.security.secrets_directory import SecretsDirectory
@@ -35,7 +37,17 @@ STOP_S: Final = 1  # for ending the ZooKeeper sessions, which otherwise expire
 _logger = logging.getLogger("loggos.ui")
 
 
-def http_server(application: ASGIApp, tls: ssl.SSLContext | None = None) -> uvicorn.Server:
+class _Server(uvicorn.Server):
+    """A server whose event loop sends heartbeats to the console's supervisor, if it has one."""
+
+    heartbeats: int | None = None
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        send_heartbeats(asyncio.get_running_loop(), self.heartbeats)
+        await super().startup(sockets)
+
+
+def http_server(application: ASGIApp, tls: ssl.SSLContext | None = None) -> _Server:
     """Return a server for the console's application."""
     config = uvicorn.Config(
         application,
@@ -53,7 +65,7 @@ def http_server(application: ASGIApp, tls: ssl.SSLContext | None = None) -> uvic
     )
     config.load()
     config.ssl = tls
-    return uvicorn.Server(config)
+    return _Server(config)
 
 
 def tls_context(settings: Settings) -> ssl.SSLContext | None:
@@ -104,10 +116,12 @@ def _ca_source(settings: Settings) -> Callable[[], str] | str:
 
 def serve(settings: Settings, listener: socket.socket, stop: threading.Event, announce: Callable[[], None]) -> NoReturn:
     """Serve until `stop` is set, and then end the process without waiting for calls that hang. Raises ConfigError."""
+    heartbeats = heartbeat_descriptor(os.environ)
     for name in [name for name in os.environ if name.startswith("LOGGOS_")]:
         del os.environ[name]  # No client may fall back to this process's profile, cluster or task (S10).
     sessions = Sessions(settings.hosts, settings.consoles, _ca_source(settings))
     server = http_server(Console(sessions, settings.names).application(), tls_context(settings))
+    server.heartbeats = heartbeats
 
     def end_process() -> None:
         stop.wait()

@@ -2,7 +2,7 @@
 
 The parent holds the listening socket, and starts the console's process when a browser connects. So the URL works at once, a
 console that nobody opens costs nothing, and one that has died is started again by the next request. Parent and child each hold
-one end of a socket pair, the lifeline, and notice the other's exit as its end of file.
+one end of a socket pair, the lifeline, and notice the other's exit as its end of file. A console that hangs is killed.
 """
 
 from __future__ import annotations
@@ -21,17 +21,24 @@ import msgspec
 
 from loggos.base.stopping import HTTP_REQUESTS_S, wait_until
 from loggos.host.signals import describe_exit_code
+from loggos.lib.hangs import CHECKS, HeartbeatPipe
 from loggos.ui.settings import Settings
 
 STOP_TIMEOUT_S: Final = HTTP_REQUESTS_S + 2.0  # longer than the console takes to finish its requests and end its sessions
+HANG_S: Final = 30.0  # without a heartbeat, as lib/hangs.py counts it
 PAUSE_S: Final = 1.0  # after a failure; a node without free descriptors cannot even reject a connection, and would spin
 CRASH_LOOP_S: Final = 60.0  # two deaths within this time suggest that the console dies while it starts, as without memory
 
 
 class ConsoleSupervisor:
-    """Owns a console's socket and process. Call `handle` whenever `fileno` is readable, or else `attach` it to an event loop."""
+    """Owns a console's socket and process. Call `handle` when `fileno` is readable and `check` often, or else `attach` it."""
 
-    def __init__(self, listener: socket.socket, settings: Settings, notify: Callable[[str], None]) -> None:
+    def __init__(
+        self, listener: socket.socket, settings: Settings, notify: Callable[[str], None], hang_s: float = HANG_S
+    ) -> None:
+        self._heartbeats = HeartbeatPipe(hang_s)
+        self._check_s = hang_s / CHECKS
+        self._next_check: asyncio.TimerHandle | None = None
         self._listener = listener
         self._settings = settings
         self._notify = notify
@@ -71,6 +78,18 @@ class ConsoleSupervisor:
             self._reject_waiting()
         self._ended_s = time.monotonic()
 
+    def check(self) -> None:
+        """Kill the process if it hangs. With an event loop, this repeats itself while there is a process."""
+        if self._next_check is not None:
+            self._next_check.cancel()
+        if self._process is None or self._process.poll() is not None:
+            return
+        if self._heartbeats.is_hung():
+            self._notify("the console hangs, and is killed")
+            self._process.kill()
+        elif self._loop is not None:
+            self._next_check = self._loop.call_later(self._check_s, self.check)
+
     def _start(self) -> None:
         from loggos.host.processes import child_environment  # imported late, so that a start does not load psutil
 
@@ -83,11 +102,13 @@ class ConsoleSupervisor:
                     command,
                     stdin=childs_end.fileno(),
                     stdout=subprocess.DEVNULL,
-                    env=child_environment(),
-                    pass_fds=[listener],
+                    env={**child_environment(), **self._heartbeats.variables},
+                    pass_fds=[listener, self._heartbeats.writer],
                     start_new_session=True,  # Ctrl-C is for the parent.
                 )
             self._watched = lifeline
+            self._heartbeats.watch(self._process.pid)
+            self.check()
         except OSError as error:
             self._notify(f"cannot start the console: {error.strerror}")
             self._reject_waiting()
@@ -102,6 +123,7 @@ class ConsoleSupervisor:
         """Close this process's sockets. A forked process must call this, or the console could outlive its parent."""
         self._watched.close()
         self._listener.close()
+        self._heartbeats.close()
 
     async def finish(self) -> None:
         """Do what `stop` does without blocking the event loop, whose node the console's last requests need."""

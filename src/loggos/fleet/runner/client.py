@@ -151,6 +151,7 @@ class RunnerClient:
     def _killing_if_hung(self, connection: socket.socket, wait_s: float) -> Iterator[None]:
         """Check the runner while a call's answer is overdue. Its death fails the call, and the next one starts a runner."""
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer

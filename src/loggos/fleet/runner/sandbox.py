@@ -135,7 +135,7 @@ class Sandbox:
         yield_to_node()
         if cgroup is not None:
             cgroup.enter()
-        command = self._launch.prepare if is_preparing else expand(self._launch.command, self._variables)
+        command: Sequence[str] = self._launch.prepare if is_preparing else expand(self._launch.command, self._variables)
         if self._account is not None:
             command = self._leave_root(self._account, command, is_preparing)
         if self.container is not None and not is_preparing:
