@@ -12,7 +12,15 @@ from typer import Option
 from loggos.base.errors import ConfigError
 from loggos.base.limits import STATUS_TIMEOUT_MS
 from loggos.cli.exit_codes import ExitCode, Situation, warn
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, choice_option, consensus_option
+from loggos.cli.framework import (
+    DEFAULT_CLUSTER,
+    ClusterOption,
+    GivenCluster,
+    JsonOption,
+    YesOption,
+    choice_option,
+    consensus_option,
+)
 
 FormerClusterName = Annotated[str | None, Option("--cell", hidden=True)]  # the released spelling of --cluster NAME
 
@@ -143,13 +151,13 @@ def status(
 ) -> None:
     """Show the addresses and health of nodes and services.
 
-    With one address, show the whole cluster; with several, only those nodes. The exit code is 1 if a node or a service is down,
-    and 3 if no node serves.
+    With a profile or one address, show the whole cluster; with several addresses, only those nodes. The exit code is 1 if a node
+    or a service is down, and 3 if no node serves.
 
     Example: loggos status --cluster 127.0.0.1:2181
     """
     from loggos.cli.probe import UnreachableError, require_cluster
-    from loggos.cli.status import NO_LEADER, cluster_status, exit_code, parse_cluster
+    from loggos.cli.status import NO_LEADER, cluster_status, exit_code, parse_cluster, unlisted_nodes
     from loggos.cli.tables import show_status
 
     try:
@@ -159,6 +167,9 @@ def status(
             print(json.dumps({"nodes": [{"address": at, "error": failure.reason} for at, failure in error.failures.items()]}))
         raise
     nodes = cluster_status(cluster, STATUS_TIMEOUT_MS / 1000, only)
+    is_list_of_profile = "," in cluster and not isinstance(cluster, GivenCluster)
+    if is_list_of_profile and not only:
+        nodes += unlisted_nodes(nodes, STATUS_TIMEOUT_MS / 1000)
     if as_json:
         print(json.dumps({"nodes": nodes}))
     else:

@@ -220,6 +220,15 @@ def cluster_addresses(address: str, timeout_s: float) -> list[str]:
         return [address]
 
 
+def unlisted_nodes(listed: list[dict[str, Any]], timeout_s: float) -> list[dict[str, Any]]:
+    """Query the members that are not among the entries `listed`, such as those that joined after a profile was written."""
+    informed = next((entry for entry in listed if "node" in entry), None)
+    members = console_status(informed["address"], timeout_s).get("nodes", {}) if informed else {}
+    seen = {str(entry.get(key)) for entry in listed for key in ("node", "address")}
+    missing = [address for node, address in members.items() if address and seen.isdisjoint((node, address))]
+    return cluster_status(",".join(missing), timeout_s, only=True) if missing else []
+
+
 def cluster_status(cluster: str, timeout_s: float, only: bool = False) -> list[dict[str, Any]]:
     """Query the nodes of "host:port,…" concurrently, and return their entries in order.
 
