@@ -139,7 +139,8 @@ class AgentProcess(NodeChild):
         if Path(section.directory).resolve().is_relative_to(Path(self.config.data).resolve()):
             raise ConfigError(f"fleet.directory is inside {self.config.data}, which tasks must not read: name another")
         security = self.config.security
-        hidden = [path for path in (self.config.data, security.secrets, security.key, *section.hidden) if path]
+        key = security.key or security.certificate  # which then includes it
+        hidden = [path for path in (self.config.data, security.secrets, key, *section.hidden) if path]
         return RunnerClient(
             section.directory,
             owner_pid=section.owner_pid,
