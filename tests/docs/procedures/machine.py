@@ -1,0 +1,122 @@
+"""A machine of namespaces, with its own address, processes, /etc, /var/lib and /run. It changes none of the host's."""
+
+import os
+import pty
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import psutil
+
+from tests.cli.kit import DEADLINE_S, environment
+from tests.fleet.running import wait_for
+
+# The host's cgroups are covered, because runners with equal directories would share one. /mnt is common to all machines.
+MOUNTS = """
+mount -n -t tmpfs -o mode=755 tmpfs /run
+mkdir /run/etc /run/overlay
+mount -n -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/overlay overlay /etc
+rm -rf /etc/loggos /etc/loggos.toml
+mount -n -t tmpfs -o ro tmpfs /sys/fs/cgroup
+mount -n --bind ../lib /var/lib
+mount -n --bind ../../mnt /mnt
+"""
+PROGRAMS = {"loggos": f'exec "{sys.executable}" -m loggos "$@"', "sudo": 'exec env -u LOGGOS_PROFILE "$@"'}
+
+
+class Machine:
+    """Runs shell commands as root in `home`, with `variables`. Its address is 10.0.0.`number`."""
+
+    def __init__(self, stack, network, root, number):
+        self.home = root / str(number) / "home"
+        self.log = self.home.parent / "output"
+        programs = self.home.parent / "bin"
+        for folder in (self.home, programs, self.home.parent / "lib", root / "mnt"):
+            folder.mkdir(parents=True, exist_ok=True)
+        for name, script in PROGRAMS.items():
+            (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+            (programs / name).chmod(0o755)
+        inherited = {name: value for name, value in environment().items() if not name.lower().endswith("_proxy")}
+        self.variables = inherited | {"HOME": str(self.home), "PATH": f"{programs}:{os.environ['PATH']}"}
+        self._network = network
+        self._in_network = network.add_machine(number)
+        self.set_address(f"10.0.0.{number}")
+        self._mounts = self._hold(stack, [*self._in_network, "unshare", "--mount", "--propagation=private"], MOUNTS)
+        self._processes = stack.enter_context(ExitStack())
+        self.cut_power()
+
+    def _hold(self, stack, prefix, script=""):
+        """Return the pid of a process that keeps namespaces until `stack` closes its input."""
+        command = [*prefix, "sh", "-ec", f"{script}\necho ready; cat; exit"]
+        holder = stack.enter_context(subprocess.Popen(command, cwd=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        assert holder.stdout.readline() == b"ready\n"
+        return holder.pid
+
+    def cut_power(self):
+        """End all of the machine's processes at once. Its files stay."""
+        self._processes.close()
+        self._background = self._processes.enter_context(ExitStack())
+        prefix = ["nsenter", f"--target={self._mounts}", "--net", "--mount", "unshare", "--pid", "--fork", "--mount-proc"]
+        (first,) = psutil.Process(self._hold(self._processes, prefix)).children()
+        self._shell = ["nsenter", f"--target={first.pid}", "--net", "--mount", "--pid", "env", "-C", self.home, "sh", "-ec"]
+
+    def set_address(self, address):
+        self.address = address
+        commands = ("addr flush dev eth0", f"addr add {address}/24 dev eth0", "route replace default via 10.0.0.254")
+        self._network.ip(self._in_network, *commands)
+
+    def path(self, name):
+        """Return the path at which the test reaches a file of the machine."""
+        return Path(f"/proc/{self._mounts}/root{self.home / name}")
+
+    def edit(self, name, old, new):
+        text = self.path(name).read_text()
+        assert old in text, text
+        self.path(name).write_text(text.replace(old, new, 1))
+
+    def attempt(self, command, answer="y"):
+        """Run a command on a terminal at which `answer` is typed, and return its exit code and all of its output."""
+        keyboard, terminal = pty.openpty()
+        with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
+            keys.write(f"{answer}\n".encode())
+            streams = {"stdin": stdin, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+            done = subprocess.run([*self._shell, command], env=self.variables, text=True, timeout=DEADLINE_S, **streams)
+        print(f"{self.address}$ {command}\n{done.stdout[:3000]}", end="", flush=True)
+        return done.returncode, done.stdout
+
+    def run(self, command, code=0, answer="y"):
+        """Return the output of a command, which must exit with `code`."""
+        exit_code, output = self.attempt(command, answer)
+        assert exit_code == code, f"{self.address}$ {command}\n{output}"
+        return output
+
+    def until(self, command, text="", code=0):
+        """Repeat a command until it exits with `code` and prints `text`."""
+
+        def is_done():
+            exit_code, output = self.attempt(command)
+            return (exit_code == code and text in output) or time.sleep(1)
+
+        wait_for(is_done, f"{self.address}$ {command}", 50)
+
+    def start(self, command=None, until=""):
+        """Start a server, by default the last one, and return its output once that has `until`. There is no systemd."""
+        self.command = (command or self.command).replace(" --install", "")
+        print(f"{self.address}$ {self.command} &", flush=True)
+        with self.log.open("ab") as log:
+            begin = log.tell()
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            self.server = subprocess.Popen([*self._shell, f"exec {self.command}"], env=self.variables, **streams)
+        self._background.enter_context(self.server)
+        output = lambda: self.log.read_bytes()[begin:].decode(errors="replace")
+        wait_for(lambda: until in output() or self.server.poll() is not None, self.command)
+        assert self.server.poll() is None, output()
+        return output()
+
+    def stop(self):
+        """Stop the server with SIGTERM."""
+        with suppress(psutil.NoSuchProcess):
+            psutil.Process(self.server.pid).children()[0].terminate()
+        assert self.server.wait(DEADLINE_S) == 0

@@ -1,0 +1,44 @@
+"""Every command on the pages with procedures is run: by test_procedures_*.py or, if it needs systemd, by tests/guest."""
+
+import ast
+import re
+from functools import cache
+from pathlib import Path
+
+from tests.docs.procedures.pages import commands
+
+HERE = Path(__file__).parent
+GUEST_LIST = HERE.parent / "guest/manual_commands.txt"
+NOT_RUN = {
+    'pip install "loggos[all] @ git+<URL of this repository>"': "it needs a published repository",
+    "ssh -L 8090:127.0.0.1:8090 HOST": "it needs an SSH server",
+    "export AWS_ACCESS_KEY_ID=… AWS_SECRET_ACCESS_KEY=… AWS_ENDPOINT_URL=https://s3.example.com": "it needs an object store",
+    "loggos backup s3://bucket/orders": "it needs an object store",
+    "loggos plan": "a link to another guide; see tests/cli/test_plan.py",
+    "loggos topic mirror": "a link to another guide; see tests/client/streams/test_mirror.py",
+    "loggos runner": "named without its arguments; see tests/keys/test_tasks.py",
+    "sudo loggos": "stands for any command",
+    "loggos up --advertise": "named in a warning; see tests/fleet/cli/test_up_flags.py",
+}
+
+
+@cache
+def commands_in_tests():
+    files = [*HERE.glob("test_procedures_*.py"), HERE / "procedures/site.py"]
+    calls = [node for file in files for node in ast.walk(ast.parse(file.read_bytes())) if isinstance(node, ast.Call)]
+    in_guest = {line for line in GUEST_LIST.read_text("utf-8").splitlines() if line and not line.startswith("#")}
+    return in_guest | {call.args[0].value for call in calls if getattr(call.func, "id", "") == "printed"}
+
+
+def is_run(command):
+    """A name without arguments, such as `loggos members`, is covered by any use of that command."""
+    is_name = re.fullmatch(r"loggos( [a-z][a-z-]*){1,2}", command)
+    return any(each == command or (is_name and f"{command} " in f"{each} ") for each in commands_in_tests())
+
+
+def test_every_printed_command_is_run():
+    assert sorted(command for command in commands() - NOT_RUN.keys() if not is_run(command)) == []
+
+
+def test_the_tests_run_no_command_that_the_pages_have_dropped():
+    assert sorted((commands_in_tests() | NOT_RUN.keys()) - commands()) == []

@@ -1,0 +1,135 @@
+"""Recovery as in docs/operations.md, and docs/backup.md, on three nodes with data and a service."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.docs.procedures.pages import printed
+from tests.docs.procedures.site import SERVES, join_commands
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(1800)]
+
+
+def progress(machine):
+    """Return the ballot and the operation that step 2 of the recovery compares."""
+    output = machine.run(printed("loggos recover --data /var/lib/loggos"), code=1, answer="n")
+    return [int(re.search(rf"{word} (\d+)", output)[1]) for word in ("ballot", "operation")]
+
+
+def test_a_cluster_is_recovered_from_its_most_recent_node(site):
+    a, b, c = site.set_up()
+    for machine in site.nodes:
+        machine.stop()
+    a.run("rm -r /var/lib/loggos")
+    other, chosen = sorted((b, c), key=progress)
+    chosen.run(printed("loggos recover --data /var/lib/loggos") + " --yes")
+    assert chosen.path("/var/lib/loggos/before-recovery-1").is_dir()
+    other.run(printed("loggos recover --data /var/lib/loggos --rejoin --yes"))
+    for machine in site.nodes:
+        machine.start()
+    site.await_voters(3)
+    site.check()
+    site.await_replicas()
+
+
+def test_a_cluster_is_recovered_after_the_loss_of_two_machines(site):
+    a, b, c = site.set_up()
+    site.await_replicas()
+    for machine in (a, b):
+        machine.cut_power()
+    c.stop()
+    c.run(printed("loggos recover --data /var/lib/loggos") + " --yes")
+    c.start(until=SERVES)
+    site.nodes = [c]
+    site.await_voters(1)
+    site.check_service()
+    for node in (1, 2):
+        site.nodes.append(site.machine(10 + node))
+        site.nodes[-1].start(*join_commands(c.run(printed("loggos members replace NODE", NODE=node))), until=SERVES)
+    site.await_voters(3)
+    site.laptop.run("loggos secure update-profile")
+    site.check()
+    site.await_replicas()
+
+
+def test_fixed_voters_are_recovered_with_fewer_machines_and_grow_again(site):
+    a, b, c = site.set_up_by_hand()
+    for machine in (a, c, b):
+        machine.stop()
+    b.run(printed("loggos recover --data /var/lib/loggos --voters 2 --yes"))
+    b.run("sed -i '/^[13] = /d' /etc/loggos.toml")
+    b.start()
+    site.nodes = [b]
+    site.laptop.variables["LOGGOS_CLUSTER"] = "10.0.0.2:2181"
+    site.check()
+
+    b.stop()
+    b.run("loggos recover --data /var/lib/loggos --voters 1,2,3 --yes")
+    site.configure(b, 2)
+    for machine in (a, c):
+        machine.run(printed("loggos recover --data /var/lib/loggos --rejoin --yes"))
+    site.nodes = [a, b, c]
+    for machine in site.nodes:
+        machine.start()
+    site.check()
+
+
+def test_a_backup_is_restored_on_fresh_machines(site):
+    a, *_ = site.set_up()
+    laptop = site.laptop
+    url = "/mnt/backups/orders"
+    laptop.run("loggos user add alice; loggos grant alice coordination /greeting")
+    a.run(printed("loggos backup URL", URL=url))
+    site.check()
+    assert "is complete" in laptop.run(printed("loggos backup /mnt/backups/orders"))
+    laptop.run(printed("loggos backup prune /mnt/backups/orders --keep 7"))
+    assert laptop.run(printed("loggos backup verify /mnt/backups/orders")).count(": intact") == 2
+    laptop.run(printed("loggos backup prune URL --keep N", URL=url, N=1))
+    (name,) = re.findall(r"(\S+): intact", laptop.run(printed("loggos backup verify URL", URL=url)))
+    assert name in laptop.run(printed("loggos backup ls URL", URL=url))
+    for machine in site.nodes:
+        machine.cut_power()
+
+    site.nodes = [site.machine(number) for number in (4, 5, 6)]
+    first, *others = site.nodes
+    command = printed("loggos init --restore /mnt/backups/orders --install")
+    assert printed("loggos init --restore URL", URL=url) in command
+    for machine, join in zip(others, join_commands(first.start(command, until="loggos members ls")), strict=True):
+        machine.start(join, until=SERVES)
+    site.await_voters(3)
+    site.take_profile(first)
+    site.await_replicas()
+    site.check()
+    shutil.copy(first.path("/etc/loggos/secrets/ca.pem"), laptop.home)
+    laptop.variables["LOGGOS_PROFILE"] = "alice.profile"
+    laptop.run(printed("loggos secure update-profile --ca FILE --console HOST:PORT", FILE="ca.pem", HOST="10.0.0.4", PORT=8080))
+    assert "hello" in laptop.run("loggos znode get /greeting")
+
+    del laptop.variables["LOGGOS_PROFILE"]
+    laptop.run(printed("loggos restore /mnt/backups/orders --data rehearsal --nodes 3"))
+    laptop.start(printed("loggos up --data rehearsal --nodes 3") + " --secure", until="admin.profile")
+    laptop.variables["LOGGOS_PROFILE"] = "rehearsal/admin.profile"
+    site.await_replicas()
+    site.rounds -= 1
+    site.check_data()
+
+
+def test_a_backup_is_restored_on_fixed_voters(site):
+    a, *_ = site.set_up_by_hand()
+    for machine in site.nodes:
+        machine.edit("/etc/loggos.toml", "[fleet]", "[security]\nanonymous_admin = true\n[fleet]")
+        site.restart(machine)
+    site.laptop.run(printed("loggos backup /mnt/backups/orders"))
+    for machine in site.nodes:
+        machine.cut_power()
+        machine.run("rm -r /var/lib/loggos")
+    command = printed("loggos restore /mnt/backups/orders --config /etc/loggos.toml")
+    assert printed("loggos restore URL", URL="/mnt/backups/orders") in command
+    a.run(command)
+    for machine in site.nodes:
+        machine.start()
+    site.await_replicas()
+    site.check()
+    site.laptop.run(printed("loggos fs balance"))
+    site.check_data()
