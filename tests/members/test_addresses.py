@@ -99,6 +99,14 @@ class Site:
             assert json.loads(answer)["Location"].startswith(f"https://{host}:9870/")
         return sorted(settings.cluster)
 
+    def console_pages(self, host, *paths):
+        """Sign in to a node's web console from outside, and return some of its pages."""
+        files = self.machines[0].files
+        trust = ("--cacert", files.secrets / "ca.pem")
+        form = ("-d", "user=admin", "--data-urlencode", f"secret={read_profile(files.admin_profile).secret}")
+        token = json.loads(self.curl(*trust, "-H", "Loggos-Token: none", *form, f"https://{host}:8090/sign-in"))["token"]
+        return [self.curl(*trust, "-H", f"Loggos-Token: {token}", f"https://{host}:8090{path}") for path in paths]
+
 
 @pytest.fixture
 def site(tmp_path):
@@ -130,6 +138,8 @@ def test_nodes_behind_nat_never_dial_their_own_advertised_addresses(site, number
     if len(numbers) > 1:
         assert "50" in site.loggos("topic", "tail", "events", "--from", "earliest", "--quiet", 15)
         site.loggos("topic", "show", "events")
+        nodes, topics, files = site.console_pages(hosts[0], "/nodes/show?id=1", "/topics", "/files")
+        assert f"{hosts[0]}:2181" in nodes and "events" in topics and "written-by" in files
         site.loggos("backup", "create", site.folder / "backups")
         job = write_files(site.folder / "job", {"words.py": JOB}) / "words.py"
         site.loggos("fs", "put", job, "/input")

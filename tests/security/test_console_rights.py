@@ -26,7 +26,7 @@ ROUTE_CALLERS = {
         members/drain members/cancel-drain members/remove members/token members/revoke-tokens erase/key erase/find erase/file
         members/maintain members/restart
         backup/list backup/node backup/begin backup/renew backup/end backup/state backup/data
-        security/status security/enforce security/start-rotation security/finish-rotation""",
+        security/status security/enforce security/renew-tasks security/start-rotation security/finish-rotation""",
 }
 PAGE_CALLERS = {
     "nobody": "/health /health/streams /health/files /live",

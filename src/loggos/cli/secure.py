@@ -93,7 +93,7 @@ def _show_status(nodes: list[dict[str, Any]]) -> None:
 
 
 def _take_step(api: AdminClient, route: str, wait_s: float, *, force: bool) -> Any:
-    """Make a call that cuts outdated tasks off, after waiting for them. The cluster refuses it, and names them, if any is left."""
+    """Make a call that cuts outdated tasks off, after waiting for them. The cluster refuses it if any is left."""
     from loggos.client.admin_api import AdminError
 
     shown: list[dict[str, Any]] = []

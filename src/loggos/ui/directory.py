@@ -23,6 +23,7 @@ class KnownNode(NamedTuple):
     webhdfs: str = ""
     fleet: str = ""
     is_connected: bool = False
+    advertised: str = ""  # its ZooKeeper address for other machines; the fields above are for the console's own connections
 
 
 class Directory:
@@ -62,4 +63,4 @@ def _reported_node(entry: Mapping[str, Any], hosts: Mapping[str, str]) -> KnownN
         if address and protocol in KnownNode._fields:
             host, port = split_address(address)
             addresses[protocol] = join_address(hosts.get(host, host), port)
-    return KnownNode(entry["id"], **addresses)
+    return KnownNode(entry["id"], **addresses, advertised=entry["addresses"]["zookeeper"])

@@ -182,7 +182,7 @@ class NodeSelector:
             listing = json.loads(
                 read_all(self._connections.exchange(origin, "GET", f"{PREFIX}/?op=GETNODES", None, CONNECT_TIMEOUT_S))
             )
-            return [f"{self._scheme}://{node['webhdfs']}" for node in listing["Nodes"] if node["webhdfs"]]
+            return [f"{self._scheme}://{node.get('inner', node['webhdfs'])}" for node in listing["Nodes"] if node["webhdfs"]]
         return []
 
 

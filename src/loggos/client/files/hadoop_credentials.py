@@ -48,7 +48,7 @@ def write_hadoop_credentials(
     token = parse_token(fs.api.get("GETDELEGATIONTOKEN", lifetime=lifetime_s)["urlString"])
     if token is None:
         raise ClientError("the cluster's delegation token cannot be decoded: use a client of the cluster's version")
-    addresses = tuple(node["webhdfs"] for node in fs.api.get("GETNODES") if node["webhdfs"])
+    addresses = tuple(node.get("inner", node["webhdfs"]) for node in fs.api.get("GETNODES") if node["webhdfs"])
     paths = [directory.absolute() / name for name in ("loggos.token", "truststore.p12", "ssl-client.xml")]
     written = HadoopCredentials(paths[0], paths[1], paths[2], addresses, token.expires_ms)
     services = [name for address in addresses for name in _services(address)]

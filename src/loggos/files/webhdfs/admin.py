@@ -65,10 +65,11 @@ async def nodes(call: WebHdfsCall) -> HttpResponse:
         store = call.machine.blocks.stores[node]
         config = call.files.context.config
         address = address_of(call.files.context, node, WEBHDFS)
-        is_local = node == config.id and call.request.headers["host"] == config.seen_locally(address)
+        is_local = bool(config.inner_host) and node == config.id and call.request.headers["host"] == config.seen_locally(address)
         identity = {
             "node": node,
-            "webhdfs": config.seen_locally(address) if is_local else address,
+            "webhdfs": address,
+            **({"inner": config.seen_locally(address)} if is_local else {}),  # for a client on its machine, behind NAT
             "rack": store.rack,
             "live": store.is_live,
         }

@@ -79,7 +79,7 @@ def nodes_of(request: Request) -> list[Node]:
     request.prefetch(read_use, age_s=USE_AGE_S)
     request.prefetch(_read_members, age_s=MEMBERS_AGE_S)
     with ThreadPoolExecutor(len(known), "probe") as threads:  # A node that hangs must not make the others look silent.
-        nodes = list(threads.map(lambda each: _probe(request, Node(each.id, each.zookeeper), each.console), known))
+        nodes = list(threads.map(lambda each: _probe(request, Node(each.id, each.advertised), each.console), known))
     members = apart(request).read_optional("Members", _read_members, age_s=MEMBERS_AGE_S) or {}  # The admin API may be off.
     use = request.read_optional(USE, read_use, age_s=USE_AGE_S)
     connected = {peer["node"] for node in nodes for peer in node.status.get("members", ()) if peer["is_connected"]}
