@@ -45,7 +45,7 @@ def test_each_workload_keeps_its_behaviour() -> None:
     assert "replicas" not in api
     assert container["resources"] == {
         "requests": {"cpu": "500m", "memory": "1536Mi"},
-        "limits": {"cpu": "1500m", "memory": "1536Mi"},
+        "limits": {"cpu": "1500m", "memory": "1536Mi", "ephemeral-storage": "2048Mi"},
     }
     assert container["readinessProbe"]["httpGet"]["path"] == "/health"
     assert container["lifecycle"]["preStop"]["sleep"]["seconds"] == 10
