@@ -11,11 +11,13 @@ import httpx
 import pytest
 
 from loggos.app import ports
+from loggos.app.fleet.uploads import upload_folder
 from loggos.fleet.fleet_file.workload import default_proxy
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.workloads import Kind
 from loggos.host.processes import child_environment
 from tests.chaos.volumes import fill, small_volume
+from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.running import DEADLINE_S, RunningFleet, service, wait_for
 from tests.fleet.test_balancing import load, wait_until_served, web
 from tests.interop.cluster import HOST, Cluster
@@ -189,3 +191,13 @@ def test_a_full_disk_fails_no_update_and_no_task(tmp_path):
         (tmp_path / "runner1" / "ballast").unlink()
         fleet.wait_for_replicas("plain", [1, 2])
         assert {task["revision"] for task in fleet.tasks("plain", "ready")} == {2}
+
+
+def test_an_upload_passes_over_the_agent_whose_disk_is_short(tmp_path):
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code" / "main.py").write_text("print(42)")
+    with small_volume(tmp_path / "data" / "node1", 200), up(tmp_path / "data", nodes=3) as (_, first, _):
+        only_first = RunningFleet([first])
+        with only_first.api:
+            upload_folder(tmp_path / "code", only_first.api)
+            assert only_first.api.agents[0] != first["fleet"]

@@ -28,9 +28,9 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     runner: Literal["agent", "external"] = "agent"
     """Who starts the runner: the node's agent, or something else that runs `loggos runner`, such as systemd."""
     cpu: Annotated[float, msgspec.Meta(ge=0, le=100_000)] = 0.0
-    """The cores that tasks may reserve. 0 means those of the machine or its cgroup, less a reservation for the node."""
+    """The cores that tasks may reserve. 0 means those of the machine or the runner's cgroup, less the node's reservation."""
     memory_mib: Annotated[int, msgspec.Meta(ge=0, le=AMOUNT_MAX)] = 0
-    """The memory that tasks may reserve. 0 means that of the machine or its cgroup, less a reservation for the node."""
+    """The memory that tasks may reserve. 0 means that of the machine or the runner's cgroup, less the node's reservation."""
     gpus: Annotated[int, msgspec.Meta(ge=0, le=GPUS_MAX)] = 0
     """The number of GPUs that tasks may reserve."""
     labels: dict[str, str] = {}

@@ -59,8 +59,8 @@ def admitted_tasks(data):
 
 
 @contextmanager
-def up(data, *flags):
-    words = ["up", "--json", "--nodes", "1", "--data", str(data), "--base-port", str(reserved_base(1)), *flags]
+def up(data, *flags, nodes=1):
+    words = ["up", "--json", "--nodes", str(nodes), "--data", str(data), "--base-port", str(reserved_base(nodes)), *flags]
     with subprocess.Popen([sys.executable, "-m", "loggos", *words], stdout=subprocess.PIPE, env=child_environment()) as process:
         try:
             described = json.loads(process.stdout.readline())

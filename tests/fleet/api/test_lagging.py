@@ -90,3 +90,20 @@ def test_long_polls_do_not_lock_out_those_who_could_stop_their_senders():
             assert [(await post(server, route)).status for route in ("hello", needed)] == [200, 200]
 
     asyncio.run(run())
+
+
+def test_a_node_that_stops_finishes_a_change_in_flight():
+    async def run():
+        has_begun = asyncio.Event()
+
+        async def change(call, _):
+            has_begun.set()
+            await asyncio.sleep(0.01)
+
+        server = server_of(LaggingNode(2, "brings nothing"), {"change": Route(FleetRight.SUBMIT, Arguments, change)})
+        response = asyncio.ensure_future(post(server, "change"))
+        await has_begun.wait()
+        await server.stop()
+        assert response.result().status == 200
+
+    asyncio.run(run())

@@ -100,7 +100,11 @@ class AgentProcess(NodeChild):
 
         endpoints = next(component for component in components if isinstance(component, Endpoints))
         history = history_components(agent, self.private_directory, endpoints.collect_traffic, self.code_store)
-        return [*history, self._secret_store, CodeApi(self.code_store, self.private_directory)]
+
+        def has_other_node() -> bool:
+            return any(node.is_open and node.node != self.config.id for node in agent.machine.nodes)
+
+        return [*history, self._secret_store, CodeApi(self.code_store, self.private_directory, has_other_node)]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""
@@ -128,7 +132,7 @@ class AgentProcess(NodeChild):
         if not self.security.access.is_enforced and not is_loopback(self.config.host):
             logger.warning("anyone who reaches this node's peer port can run code here: secure the cluster, or drop [fleet]")
         api = FleetApiServer(agent, routes, self.private_directory)
-        self.shutdown.callback(api.close)
+        self.shutdown.push_async_callback(api.stop)
         return await api.listen(self.section.port)
 
     def create_runner(self) -> Runner:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import tempfile
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
@@ -45,9 +46,13 @@ class _Upload:
 
 
 class CodeApi:
-    """Receives archives into `directory`, and stores them in Loggos files once their digest has been verified."""
+    """Receives archives into `directory`, and stores them in Loggos files once their digest has been verified.
 
-    def __init__(self, store: CodeStore, directory: Path) -> None:
+    `has_other_node` returns whether another node could receive an archive for which this one has no space.
+    """
+
+    def __init__(self, store: CodeStore, directory: Path, has_other_node: Callable[[], bool]) -> None:
+        self._has_other_node = has_other_node
         self._store = store
         self._directory = directory
         self._uploads: dict[tuple[str, str, int], _Upload] = {}
@@ -77,18 +82,16 @@ class CodeApi:
 
     async def _advance(self, key: tuple[str, str, int], chunk: Chunk) -> bool:
         """Take a chunk if it is the next one, and return whether the whole archive is in Loggos files."""
-        from loggos.fleet.code.archive import require_free_space
-
         if key not in self._uploads:
             if await self._store.in_thread(lambda archives: archives.has(chunk.sha256, chunk.size_bytes)):
                 return True
-            require_free_space(self._directory, chunk.size_bytes)
+            self._require_space(chunk.size_bytes)
         upload = self._uploads.get(key) or self._begin(key)
         upload.active_s = time.monotonic()
         if chunk.data and chunk.offset == upload.received_bytes:
             if chunk.offset + len(chunk.data) > chunk.size_bytes:
                 raise InputError("the upload is longer than announced: try again, and do not change the file meanwhile")
-            require_free_space(self._directory, len(chunk.data))
+            self._require_space(len(chunk.data))
             upload.received_bytes += upload.file.write(chunk.data)
         if upload.received_bytes < chunk.size_bytes:
             return False
@@ -98,6 +101,16 @@ class CodeApi:
         if upload.storing.done():
             upload.storing.result()
         return upload.storing.done()
+
+    def _require_space(self, size_bytes: int) -> None:
+        from loggos.fleet.code.archive import require_free_space
+
+        try:
+            require_free_space(self._directory, size_bytes)
+        except InputError as error:
+            if self._has_other_node():
+                raise OverloadedError(str(error)) from None  # the client moves on to the next agent
+            raise
 
     def _begin(self, key: tuple[str, str, int]) -> _Upload:
         if len(self._uploads) >= UPLOADS_MAX:

@@ -51,6 +51,8 @@ CALLS_MAX: Final = 512  # at a time, most of which are long polls; with the abov
 # The calls that are reserved for higher rights, so that long polls cannot lock out a user who could stop their senders.
 _CALLS_SPARED: Final = {FleetRight.USER: 96, FleetRight.VIEW: 32, FleetRight.LOGS: 32, FleetRight.SUBMIT: 0}
 CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
+FINISH_S: Final = 5.0  # for the changes in flight when the node stops
+FINISH_POLL_S: Final = 0.05
 _LOOPBACK: Final = "127.0.0.1"
 
 
@@ -65,6 +67,7 @@ class FleetApiServer:
         self._directory = directory.absolute()
         self._token = ""
         self._calls = 0
+        self._changes = 0  # the calls among them that a client cannot always repeat
         origins = OriginCheck(context.config)
         self._http = HttpServer({}, CONNECTIONS_MAX, origins=origins, gate=self, protocol=PROTOCOL, keeps_alive=True)
 
@@ -82,6 +85,14 @@ class FleetApiServer:
     def close(self) -> None:
         """Stop listening."""
         self._http.close()
+
+    async def stop(self) -> None:
+        """Stop listening, and wait up to FINISH_S for the calls that change the fleet. Clients repeat the others elsewhere."""
+        self.close()
+        for _ in range(round(FINISH_S / FINISH_POLL_S)):
+            if not self._changes:
+                return
+            await asyncio.sleep(FINISH_POLL_S)
 
     def intercepts(self, request: HttpRequest) -> bool:
         """Return True, because this server has no public pages."""
@@ -118,10 +129,12 @@ class FleetApiServer:
             raise OverloadedError(f"this agent already serves {self._calls} calls: try again, or use another node")
         admitted()
         self._calls += 1
+        self._changes += route.right is FleetRight.SUBMIT
         try:
             result = await route.handler(call, arguments)
         finally:
             self._calls -= 1
+            self._changes -= route.right is FleetRight.SUBMIT
         if route.right is not FleetRight.SUBMIT:  # A long poll must not outlast its caller's rights.
             principal = await self._identify(request._replace(is_known=True), route.right)
             require(self._access, call._replace(principal=principal), route.right, subject)
