@@ -23,14 +23,16 @@ def settings(values):
     return settings_of(tuple(Setting(name, str(value)) for name, value in values.items()))
 
 
+@pytest.mark.slow
 @story(nodes=1, trash_minutes=1)
 async def test_the_trash_is_emptied(play):
-    await play.put("/user/root/.Trash/Current/file", b"x")
+    await play.put("/user/alice/.Trash/Current/file", b"x")
     for wait_s, count in ((90, 1), (100, 0)):
         await asyncio.sleep(wait_s)
         assert (await play.do("GET", "/user", "GETCONTENTSUMMARY")).json["fileCount"] == count
 
 
+@pytest.mark.slow
 @story(nodes=3, gone_after_s=15)
 async def test_the_blocks_of_a_node_that_stays_down_are_replicated(play):
     await play.put("/f", data(BLOCK), at=3, replication=2)

@@ -243,6 +243,19 @@ def test_commands_find_the_ports_that_the_system_has_picked(tmp_path):
         loggos("backup", str(tmp_path / "backup"), **cluster)
 
 
+def test_a_node_from_a_zoo_cfg_takes_the_keys_of_its_toml_file(tmp_path):
+    port, console = free_ports(2)
+    (tmp_path / "zk").mkdir()
+    lines = (f"dataDir={tmp_path}/zk", f"clientPort={port}", "clientPortAddress=127.0.0.1", f"admin.serverPort={console}")
+    (tmp_path / "zoo.cfg").write_text("\n".join(lines))
+    text = "coordination.session_ms_min = 7000\nfiles = { port = 0, replication = 1 }"
+    with running_node(tmp_path, text, ("zookeeper", "zoo.cfg")):
+        wait_for(lambda: http(console, "/health/files")[0] == 200)
+        with dial(port) as connection:
+            assert open_session(connection, 1) == 7000
+        loggos("fs", "mkdir", "/made", LOGGOS_CLUSTER=f"127.0.0.1:{port}")
+
+
 def test_a_joining_machine_samples_as_often_as_the_cluster(tmp_path):
     base = reserved_base(3) + 10
     flags = ["--advertise", "127.0.0.1", "--base-port"]

@@ -74,8 +74,10 @@ def zookeeper(
         print(escape_controls(f"Node {node.id} can start, with client port {node.ports.zookeeper} and its data in {node.data}."))
         return
     from loggos.cli.node_process import run_node
+    from loggos.cli.ports import picked_ports
 
-    raise Exit(run_node(node))
+    with picked_ports(node) as settings:
+        raise Exit(run_node(settings))
 
 
 def _show(notices: Iterable[Notice]) -> None:
