@@ -88,6 +88,32 @@ def test_lost_data_and_a_lost_machine_are_replaced(site):
     site.await_replicas()
 
 
+def test_the_loss_of_a_last_copy_is_accepted(site):
+    a, b, c = site.set_up()
+    laptop = site.laptop
+    laptop.run("loggos topic create single --partitions 3 --replication 1")
+    send = "for key in a b c d e f g h; do loggos topic send single --key $key --value 1; done"
+    laptop.run(send)
+    c.cut_power()
+    a.until("loggos members ls | grep -E '^3 .* down'")
+    replace = printed("loggos members replace NODE", NODE=3)
+    assert "--accept-loss" in a.run(replace, code=1)
+    site.nodes[2] = site.machine(4)
+    site.nodes[2].start(*join_commands(a.run(f"{replace} --accept-loss")), until=SERVES)
+    site.await_voters(3)
+    laptop.run(printed("loggos secure update-profile"))
+    site.check()
+    laptop.run(send)
+
+    b.cut_power()
+    b.run("rm -r /var/lib/loggos")
+    b.start(until=SERVES)
+    site.await_voters(3)
+    site.check()
+    laptop.run(printed("loggos topic alter") + " single --set unclean.leader.election.enable=true")
+    laptop.run(send)
+
+
 def test_nodes_move_to_other_addresses(site):
     def check(machine):
         site.laptop.until("loggos members ls", f"{machine.address}:2185")

@@ -7,6 +7,7 @@ import pytest
 
 from tests.docs.procedures.pages import printed
 from tests.docs.procedures.site import SERVES, join_commands
+from tests.fleet.running import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1800)]
 
@@ -51,6 +52,40 @@ def test_a_cluster_is_recovered_after_the_loss_of_two_machines(site):
     site.laptop.run("loggos secure update-profile")
     site.check()
     site.await_replicas()
+
+
+def test_a_secured_cluster_continues_on_one_machine(site):
+    *_, c = site.set_up()
+    site.await_replicas()
+    for machine in (c, *site.nodes):
+        machine.cut_power()
+    c.run(printed("loggos recover --data /var/lib/loggos") + " --yes")
+    c.start(until=SERVES)
+    site.nodes = [c]
+    site.await_voters(1)
+    for node in (1, 2):
+        site.laptop.run(f"loggos members remove {node} --reduce-replication")
+    site.check()
+
+
+def test_a_rejoin_on_every_node_is_undone(site):
+    a, *_ = site.set_up_by_hand()
+    for machine in reversed(site.nodes):
+        machine.stop()
+        machine.run(printed("loggos recover --data /var/lib/loggos --rejoin --yes"))
+    for machine in site.nodes:
+        machine.start()
+    wait_for(lambda: 2 in [machine.server.poll() for machine in site.nodes], "a refusal to start empty")
+    for machine in site.nodes:
+        machine.cut_power()
+    a.run("cd /var/lib/loggos/before-recovery-1; mv journal snapshots identity.json ..")
+    a.run(printed("loggos recover --data /var/lib/loggos") + " --yes")
+    for machine in site.nodes[1:]:
+        machine.run(printed("loggos recover --data /var/lib/loggos --rejoin --yes"))
+    for machine in site.nodes:
+        machine.start()
+    site.await_replicas()
+    site.check()
 
 
 def test_fixed_voters_are_recovered_with_fewer_machines_and_grow_again(site):

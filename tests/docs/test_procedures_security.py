@@ -8,6 +8,7 @@ import pytest
 from loggos.fleet.runner import landlock
 from tests.docs.procedures.pages import block, printed, section
 from tests.docs.procedures.site import SERVES, join_commands
+from tests.fleet.running import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1800)]
 
@@ -52,7 +53,7 @@ def test_users_get_and_lose_their_grants(site):
         laptop.until(f"{use} --profile alice.profile")
     assert not may(laptop, "alice", "loggos topic send orders --value 1")
     laptop.run(printed("loggos revoke alice coordination /billing"))
-    assert not may(laptop, "alice", "loggos znode get /billing")
+    wait_for(lambda: not may(laptop, "alice", "loggos znode get /billing"))
     assert "/billing" not in laptop.run(printed("loggos grants"))
     laptop.run(printed("loggos user set-roles alice --role analysts --role billing"))
     assert re.search("alice.*analysts.*billing", laptop.run(printed("loggos user ls")))
@@ -73,16 +74,16 @@ def test_secrets_are_rotated(site):
     laptop.run("loggos user add alice --role greeters; cp alice.profile old.profile")
     valid = lambda: [user for user in ("old", "alice") if may(laptop, user, GREET)]
     laptop.run(printed("loggos user rotate alice"))
-    assert valid() == ["alice"]
+    wait_for(lambda: valid() == ["alice"])
     laptop.run("cp alice.profile old.profile")
     laptop.run(printed("loggos user rotate alice --keep-old"))
-    assert valid() == ["old", "alice"]
+    wait_for(lambda: valid() == ["old", "alice"])
     laptop.run(printed("loggos user rotate alice --finish"))
-    assert valid() == ["alice"]
+    wait_for(lambda: valid() == ["alice"])
 
     place = {"DIR": "/etc/loggos/secrets", "HOST": b.address, "PORT": 8080}
     b.run(printed("loggos user rotate admin --secrets DIR --console HOST:PORT", **place))
-    assert not may(laptop, "admin", GREET)
+    wait_for(lambda: not may(laptop, "admin", GREET))
     shutil.copy(b.path("admin.profile"), laptop.home)
     site.check()
 

@@ -99,7 +99,7 @@ class Machine:
             exit_code, output = self.attempt(command)
             return (exit_code == code and text in output) or time.sleep(1)
 
-        wait_for(is_done, f"{self.address}$ {command}", 50)
+        wait_for(is_done, f"{self.address}$ {command}", DEADLINE_S)
 
     def start(self, command=None, until=""):
         """Start a server, by default the last one, and return its output once that has `until`. There is no systemd."""
