@@ -151,6 +151,19 @@ def test_services_of_one_replica_are_shared_out_unless_they_are_singletons(is_ex
     assert world.where(*"abcdef") == wanted
 
 
+@pytest.mark.parametrize("gap", [0, 5, 9, 11, 14, 20])
+def test_nodes_that_boot_one_after_another_end_with_equal_shares(gap):
+    world = Fleet()
+    world.maintain(2)
+    world.maintain(3)
+    world.apply(service(count=3), service("one", is_exclusive=True), ticks=3)
+    world.maintain(2, False)
+    world.run(gap)
+    world.maintain(3, False)
+    world.run(40)
+    assert world.where() == {1: 1, 2: 1, 3: 1}
+
+
 def test_a_move_keeps_the_spread_over_zones():
     world = Fleet()
     for node, zone in enumerate("abb", 1):

@@ -35,9 +35,11 @@ def plan_move(tables: FleetTables, now_ms: int) -> tuple[CreateTasks | None, int
         return None, None
     tokens = [task.token for task in map(tables.tasks.__getitem__, tables.tasks_by_run.of(0)) if task.is_published]
     returned = [node for node in returned if tokens and min(tokens) < node.changed_index]
-    targets = [node for node in returned if now_ms >= node.changed_ms + SETTLE_MS]
-    wake_ms = min((node.changed_ms + SETTLE_MS for node in returned if node not in targets), default=None)
-    return _Distribution(tables).best_move(targets) if targets else None, wake_ms
+    # Nodes that boot together are served together. Otherwise the first would keep a part of the others' shares.
+    settled_ms = max((node.changed_ms + SETTLE_MS for node in returned), default=None)
+    if settled_ms is None or now_ms < settled_ms:
+        return None, settled_ms
+    return _Distribution(tables).best_move(returned), None
 
 
 class _Distribution:
