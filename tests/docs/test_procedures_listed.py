@@ -11,6 +11,8 @@ HERE = Path(__file__).parent
 GUEST_LIST = HERE.parent / "guest/manual_commands.txt"
 NOT_RUN = {
     'pip install "loggos[all] @ git+<URL of this repository>"': "it needs a published repository",
+    "pip wheel --no-deps -w dist .": "tests/guest/image.py runs it on a copy of the source, without build isolation",
+    "systemctl edit loggos": "it opens an editor",
     "ssh -L 8090:127.0.0.1:8090 HOST": "it needs an SSH server",
     "export AWS_ACCESS_KEY_ID=… AWS_SECRET_ACCESS_KEY=… AWS_ENDPOINT_URL=https://s3.example.com": "it needs an object store",
     "loggos backup s3://bucket/orders": "it needs an object store",

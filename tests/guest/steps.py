@@ -39,6 +39,8 @@ def deploy_shop(guest):
         if command.startswith("loggos grant role:"):
             guest.run(f"sudo {command}")
     guest.run("sudo loggos user set-roles alice --role shop")
+    # User-Mode Linux has one core, and the shop reserves more.
+    guest.run(r"sed -i '/^\[fleet\]/a cpu = 2' /etc/loggos/node.toml; sudo loggos restart --keep-tasks")
     guest.run(f"{AS_ALICE} loggos fleet apply examples/shop")
 
 

@@ -51,6 +51,7 @@ def test_the_shop_is_installed_by_the_readme_and_survives_a_reboot(boot, suite):
     installed, *_ = [guest.run(each) for each in steps.printed("README.md", "In production") if " join " not in each]
     assert "A trial task has run" in installed
     assert f"sudo loggos join {guest.host}:8080" in installed
+    guest.until("systemctl status loggos | grep 'Status: .Serving'")
     steps.deploy_shop(guest)
     first = steps.order(guest, "tea")
     deploy_saver(guest)

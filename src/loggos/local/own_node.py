@@ -76,6 +76,7 @@ class OwnNode:
         return WorkloadSpec(
             name=f"trial-{os.urandom(4).hex()}",
             kind=Kind.TASK,
+            count=1,
             command=("sh", "-c", _TRIAL),
             resources=msgspec.structs.replace(default_resources(), cpu_milli=_TRIAL_CPU_MILLI, memory_mib=_TRIAL_MEMORY_MIB),
             timing=default_timing(),
