@@ -105,6 +105,13 @@ def do_maintenance(guest):
     check_site(guest)
 
 
+def boot_at_another_address(guest):
+    guest.host += "0"
+    guest.reboot()
+    check_site(guest)
+    guest.until(f"{AS_ADMIN} loggos status | grep {guest.host}:9092")
+
+
 def hang(guest):
     runner, node = (unit(guest, name, "MainPID") for name in ("loggos-runner", "loggos"))
     guest.run(f"kill -STOP {runner} {node}")
@@ -150,6 +157,7 @@ def test_a_machine_keeps_its_data_and_its_service_through_every_procedure(boot, 
     make_mistakes(guest)
     run_a_container_that_changes_its_user(guest)
     do_maintenance(guest)
+    boot_at_another_address(guest)
     hang(guest)
     recover_as_root(guest)
     uninstall_and_restore(guest)
