@@ -8,11 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.app.saved_members_store import record_store
+from loggos.app.spare_check import SpareCheck
 from loggos.base.errors import ConfigError
 from loggos.cli.node_files import NodeFiles
 from loggos.cli.node_settings import MachineOptions, first_settings, validated
+from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.ownership import is_runners
 from loggos.lib.sd_notify import Notifier
-from loggos.local import installation
+from loggos.local import installation, ownership
 from loggos.local.prepare import is_removed
 from loggos.local.systemctl import NODE, RUNNER
 from loggos.local.units import Units, config_file_of
@@ -76,3 +79,41 @@ def test_notifications_reach_the_socket_which_children_do_not_inherit(tmp_path_f
         notifier.send("READY=1", "STATUS=two\nlines")
         assert manager.recv(100) == b"READY=1\nSTATUS=two lines"
     assert (variables, notifier.watchdog_interval_s) == ({}, 15)
+
+
+def test_files_that_only_look_like_a_nodes_are_left_alone(tmp_path):
+    for name in ("logs", "recovered-photos", "damaged-disks", "damaged-1"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "logs/a.log").touch()
+    assert ownership.data_entries(tmp_path) == [tmp_path / "damaged-1"]
+    assert ownership.runner_entries(tmp_path) == []
+    (tmp_path / "runner.lock").touch()
+    assert tmp_path / "logs" in ownership.runner_entries(tmp_path)
+
+
+def test_a_runner_takes_over_no_directory_with_the_logs_of_others(tmp_path):
+    layout = Layout(tmp_path)
+    layout.create()
+    assert is_runners(layout)
+    (layout.logs / "a.log").touch()
+    assert not is_runners(layout)
+
+
+def test_layouts_that_the_units_cannot_protect_or_reach_are_refused(files, tmp_path):
+    inside = units_of(files, security={"mode": "enforced", "secrets": str(files.data / "secrets")})
+    with pytest.raises(ConfigError, match="outside the data directory"):
+        installation.check_layout(inside)
+    files.data.mkdir()
+    (files.data / "journal").symlink_to(tmp_path)
+    with pytest.raises(ConfigError, match="bind mount"):
+        installation.check_layout(units_of(files))
+
+
+def test_a_restart_waits_for_the_runners_of_other_nodes_unless_its_own_is_down():
+    def reasons(*without_runner):
+        check = SpareCheck(1, absent=[3])
+        check.add_missing_runners(without_runner)
+        return check.reasons
+
+    assert "node 2" in reasons(2)[0]
+    assert reasons(1, 2) == reasons(3) == []

@@ -18,6 +18,7 @@ from loggos.app.spare_check import SpareCheck
 from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import CommandRejectedError
 from loggos.files.context import paced
+from loggos.fleet.table_rows import Condition
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.membership.messages import MemberStatus
 from loggos.node.registrations.state_machine import (
@@ -118,6 +119,8 @@ class MaintenanceOperations:
         disconnected = [member.node for member in members if not member.is_connected]  # their leases may not have expired yet
         check = SpareCheck(node, [*self._registrations.handover.stopping_nodes(), *disconnected])
         check.add_members(members)
+        agents = [row for row in self._placement.fleet.nodes if row.is_live or row.awaits_runner]
+        check.add_missing_runners([row.node for row in agents if row.condition not in (Condition.HEALTHY, Condition.LOW_DISK)])
         all_blocks = blocks.all.walk()
         async for row in paced(topics.partitions.walk()):
             check.add_partition(topics, row)

@@ -58,6 +58,12 @@ class SpareCheck:
             cause = f"node(s) {', '.join(unfit)} must be running and caught up first"
             self._add(f"no majority of the voters remains: {cause}", is_curable=True)
 
+    def add_missing_runners(self, nodes: Collection[int]) -> None:
+        """Check that the other nodes can take tasks, so that a release whose runner fails stops at the first machine."""
+        if self._node not in nodes:  # otherwise the restart may be the repair
+            for node in sorted(set(nodes) - self._leaving):
+                self._add(f"its tasks may have no place: the runner of node {node} must work first", is_curable=True)
+
     def add_partition(self, topics: Topics, row: PartitionRow) -> None:
         """Check that a partition keeps a leader, and enough in-sync replicas for acks=all."""
         topic = topics.topics.get(row.topic)

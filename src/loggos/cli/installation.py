@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
+import signal
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Annotated
@@ -52,6 +54,7 @@ def install(files: NodeFiles, config: NodeConfig, directory: Path | None, *, sta
     units = Units(files.config, config, os.geteuid())
     directory = directory or installation.SYSTEM_UNITS
     if not starts:
+        installation.check_layout(units)
         installation.write_units(units, directory)
         return f"Wrote and enabled {directory / NODE}. The node runs once systemd starts that unit."
     installation.check_startable(units)
@@ -61,6 +64,9 @@ def install(files: NodeFiles, config: NodeConfig, directory: Path | None, *, sta
 
 def _restart(units: Units, directory: Path, *, keeps_tasks: bool) -> bool:
     """Restart the node under these units, and return whether a trial task has run on it."""
+    # Neither a lost terminal nor SIGTERM may leave the runner stopped.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         installation.restart(units, directory, keeps_tasks=keeps_tasks)
         if not units.fleet:
@@ -142,6 +148,8 @@ def uninstall(
         if found:
             _return_runner_to_node(files)
         lines.append(f"Its files stay in {', '.join(paths)}; --purge deletes them.")
+        if is_member:
+            lines.append(f"To bring the node back: sudo loggos init --install --config-dir {shlex.quote(str(files.directory))}")
     if units and is_member:
         lines.append(f"Any other nodes count it as down until you run `loggos members remove {units.config.id}` there.")
     result = {"was_installed": bool(found), "deleted": paths if purge else [], "kept": [] if purge else paths}

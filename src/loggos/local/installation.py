@@ -46,10 +46,22 @@ def check_installable(config_file: Path, data: Path, directory: Path | None, *, 
         _check_access(above, "let all users enter it with `chmod o+x`, or keep the node's directories elsewhere")
 
 
+def check_layout(units: Units) -> None:
+    """Raise ConfigError if the node could redirect what root does for it, or could not write to all of its data."""
+    data = Path(units.config.data)
+    secrets = units.config.security.secrets
+    if secrets and Path(secrets).resolve().is_relative_to(data.resolve()):
+        raise ConfigError(f"an installed node needs {secrets} outside the data directory: move it, and set security.secrets")
+    for path in ownership.data_entries(data):
+        if path.is_symlink() and path.is_dir():
+            raise ConfigError(f"an installed node cannot write through the link {path}: replace it by a bind mount")
+
+
 def check_startable(units: Units) -> None:
     """Raise ConfigError if the node would not come back from a restart under these units."""
     if is_removed(units.record):
         raise NodeRemovedError(units.config.id)
+    check_layout(units)
     security = units.config.security
     own = [Path(path) for path in (security.certificate, security.key, security.ca) if path]
     outside = [path for path in own if not path.resolve().is_relative_to(security.secrets)]
@@ -61,7 +73,8 @@ def _check_access(paths: Iterable[Path], advice: str) -> None:
         user = ownership.create_users()
         for path in paths:
             if not ownership.may_access(user, path):
-                raise ConfigError(f"the node runs as the user {user.pw_name}, who cannot read {path.resolve()}: {advice}")
+                shown = f"{path} (a link to {path.resolve()})" if path.is_symlink() else path
+                raise ConfigError(f"the node runs as the user {user.pw_name}, who cannot read {shown}: {advice}")
 
 
 def find_installed() -> tuple[Path, Path] | None:

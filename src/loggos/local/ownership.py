@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import ConfigError
+from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import INSTALLED_USERS
 
 NODE_USER: Final = "loggos"
 _DATA_ENTRIES: Final = (
     *("identity.json*", "member.json*", "journal", "snapshots", "data", "agent", "node.log*", "console.log*", "log.sock"),
-    *("bak.sock", "recovered*", "before-recovery-*", "damaged-*", "unfinished-restore", "imported", "imported.*"),
+    *("bak.sock", "recovered", "before-recovery-[0-9]*", "damaged-[0-9]*", "unfinished-restore", "imported", "imported.*"),
 )
 _RUNNER_ENTRIES: Final = ("runner.*", "shims.lock", "accounts", "accounts.*", "downloads", "cache", "tasks", "logs")
 
@@ -29,7 +30,9 @@ def data_entries(data: Path) -> list[Path]:
 
 
 def runner_entries(directory: Path) -> list[Path]:
-    """Return the files and folders in a runner's directory that belong to it."""
+    """Return the files and folders in a runner's directory that belong to it, which is none if no runner has used it."""
+    if not Layout(directory).lock.exists():
+        return []
     return [path for pattern in _RUNNER_ENTRIES for path in directory.glob(pattern)]
 
 

@@ -56,7 +56,7 @@ class RestartTurn:
             try:
                 reasons = "; ".join(self._obstacles())
             except (ConnectError, OutcomeUnknown) as error:
-                reasons = str(error)
+                reasons = f"{error} (after a change of this node's address or console port, --force is needed)"
             if not reasons:
                 return
             if time.monotonic() > deadline:

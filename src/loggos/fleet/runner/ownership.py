@@ -38,12 +38,19 @@ def check_location(directory: Path) -> None:
         raise RunnerStartError(f"{directory} is a link that root does not own: name the directory itself")
     directory.mkdir(mode=0o700, exist_ok=True)
     layout = Layout(directory)
-    names = set(os.listdir(directory)) - {"lost+found"}
-    if names and names.isdisjoint((layout.lock.name, layout.logs.name)):
+    if not is_runners(layout):
         raise RunnerStartError(f"{directory} has files that are not a runner's: choose an empty directory")
     for lock in (layout.lock, layout.shims_lock):
         if not _is_plain_file(lock):
             remove_tree(lock)
+
+
+def is_runners(layout: Layout) -> bool:
+    """Return whether a runner has used the directory, or it holds only what an agent creates before the first one starts."""
+    if os.path.lexists(layout.lock):
+        return True
+    unused = [path for path in (layout.cache, layout.tasks, layout.logs) if path.is_dir() and not any(path.iterdir())]
+    return set(layout.root.iterdir()) <= {*unused, layout.downloads, layout.own_log, layout.root / "lost+found"}
 
 
 def take_over(layout: Layout, node_uid: int) -> None:
