@@ -30,6 +30,7 @@ class Guest:
         self._process = None
         image.call("cp", "--sparse=always", "--reflink=auto", image.disk(suite), folder / "disk")
         network.ip(network.switch, f"tuntap add port{number} mode tap", f"link set port{number} master br0 up")
+        network.ip(network.switch, f"link set port{number} gso_max_segs 1")  # the guest's card drops frames above the MTU
 
     def close(self):
         self.cut_power()
