@@ -262,7 +262,10 @@ class JournalRecovery:
         A crash can tear only the last batch, so a later batch proves that the data at `end` is corrupt.
         """
         view = memoryview(data)
-        at = data.find(journal_format.MAGIC, end)
+        # In Debian 12's Python, mmap.find reads one byte past its range, and crashes at the end of a mapping (CPython gh-105235).
+        # A magic number that ends with the last byte begins no header.
+        limit = len(data) - 1
+        at = data.find(journal_format.MAGIC, end, limit)
         while at >= 0:
             header = journal_format.parse_header(view, at)
             step = 1
@@ -272,7 +275,7 @@ class JournalRecovery:
                 if header.batch != torn_batch:
                     raise DamageError(path, end, f"a valid record of batch {header.batch} follows at byte {at}")
                 step = journal_format.HEADER_BYTES + header.length
-            at = data.find(journal_format.MAGIC, at + step)
+            at = data.find(journal_format.MAGIC, at + step, limit)
 
     # --- the records of a complete batch ----------------------------------------------------------------------------------------
 
