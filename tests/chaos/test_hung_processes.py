@@ -54,6 +54,7 @@ def test_a_request_to_a_hung_console_is_answered_by_its_successor(idle_s):
             assert notices == []
             (console,) = set(psutil.Process().children()) - others
             console.suspend()
+            wait_for(lambda: console.status() == psutil.STATUS_STOPPED)  # until then, its serving thread still accepts
             assert (await asyncio.to_thread(fetch, url)).status_code == first.status_code
             assert notices[0] == "the console hangs, and is killed"
         finally:
