@@ -94,8 +94,27 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation")]
 
 
+def _process_value(parameter: Any, ctx: Any, value: Any) -> Any:
+    """Return the value of an argument or option, and skip Typer's conversion if it needs none.
+
+    Typer 0.29 imports pydantic for its first conversion, which would take a third of a short command's time.
+    """
+    declared = getattr(parameter, "type_descriptor", None)  # an older Typer has none, and uses no pydantic
+    if declared is None or parameter.multiple or parameter.nargs != 1:
+        is_ready = False
+    elif value is None:
+        is_ready = not parameter.required
+    else:
+        is_ready = type(value) is declared.annotation is str and declared.parameter_info.parser is None
+    if not is_ready:
+        return super(type(parameter), parameter).process_value(ctx, value)
+    return parameter.callback(ctx, parameter, value) if parameter.callback else value
+
+
 class _Argument(TyperArgument):
     """An argument that help shows as NAME, [NAME] or NAME..., where Typer would show `{name}` and its Python type."""
+
+    process_value = _process_value
 
     def get_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the argument's spelling in the usage line."""
@@ -108,6 +127,8 @@ class _Argument(TyperArgument):
 
 class _Option(TyperOption):
     """An option whose value help shows as N, NUMBER, PATH or TEXT, where Typer would show its Python type."""
+
+    process_value = _process_value
 
     def add_to_parser(self, parser: Any, ctx: Any) -> None:
         """Register the option, also under its former flag."""
