@@ -90,6 +90,8 @@ def test_one_zone_leads_and_a_consumer_reads_in_another(nodes):
     status = loggos("status", *cluster).stdout.decode()
     assert "zone eu/b: node 2 (leader)\nzone us/a: node 3\nleaders prefer zone eu/b" in status
     assert "Topic orders has 6 partitions that would not survive the loss of a zone" in status
+    assert b"prefer zone eu/b, but none of these nodes serves there" in loggos("status", "--only", *cluster).stdout
+    assert b"us/a" in loggos("members", "ls", *cluster).stdout
     assert loggos("members", "prefer", "--cancel", *cluster).stdout == b"Leaders prefer no zone.\n"
 
 

@@ -79,7 +79,8 @@ def _row(member: Member) -> tuple[str, ...]:
     data = member["data"]
     counts = (str(data["partitions"]), str(data["held_blocks"])) if data else ("", "")
     role = "leader" if member["is_leader"] else member["role"]
-    return (str(member["node"]), member["address"], role, describe_state(member), member["zone"], *counts)
+    zone = member.get("full_zone") or member["zone"]
+    return (str(member["node"]), member["address"], role, describe_state(member), zone, *counts)
 
 
 @members_app.command()

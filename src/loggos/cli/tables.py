@@ -77,8 +77,11 @@ def _zone_lines(nodes: Sequence[dict[str, Any]]) -> list[str]:
     for node in nodes:
         if "zone" in node:
             zones.setdefault(node["zone"], []).append(f"node {node['node']}{' (leader)' * (node['mode'] == 'leader')}")
-    preferred = [f"leaders prefer zone {node['preferred_zone']}" for node in nodes if "preferred_zone" in node]
-    return [*(f"zone {zone}: {', '.join(names)}" for zone, names in sorted(zones.items())), *preferred[:1]]
+    lines = [f"zone {zone}: {', '.join(names)}" for zone, names in sorted(zones.items())]
+    if preferred := next((node["preferred_zone"] for node in nodes if "preferred_zone" in node), ""):
+        doubt = "" if preferred in zones else ", but none of these nodes serves there: see `loggos members ls`"
+        lines.append(f"leaders prefer zone {preferred}{doubt}")
+    return lines
 
 
 def show_status(nodes: Sequence[dict[str, Any]]) -> None:

@@ -137,7 +137,7 @@ def test_a_token_replaces_the_node_with_a_last_copy_only_if_it_was_issued_with_c
         await site.create_topic("shared", 1, replicas=(3, 1))
         site.machines[3].host.crash()
         await until(lambda: 3 not in site.topics.brokers, "the broker is fenced")
-        with pytest.raises(ApiError, match=r"last copy of 1 partitions.*--accept-loss"):
+        with pytest.raises(ApiError, match=r"last copy of 1 partition .*--accept-loss"):
             await first.call(lambda node: join(node, b"plain", "successor:2185"))
         await site.drain(3, reduce_replication=True, accept_loss=True)
         await until(lambda: (3, 1) not in [row.replicas for row in site.topics.partitions], "the drain has begun")

@@ -39,6 +39,7 @@ class MemberView(msgspec.Struct, frozen=True):
     zookeeper: str
     console: str
     is_in_maintenance: bool
+    full_zone: str = ""  # with the region, as `status` shows it
 
 
 class MemberId(Arguments, frozen=True):
@@ -112,6 +113,7 @@ async def list_members(call: AdminCall, arguments: Arguments) -> list[MemberView
             zookeeper=zookeeper.get(status.node, ""),
             console=admin_addresses.get(status.node, ""),
             is_in_maintenance=status.node in node.members.maintenance,
+            full_zone=node.members.zone_of(status.node),
         )
         for status in statuses
     ]
