@@ -41,10 +41,10 @@ SERVICES: Final = (
 
 # Measured with three nodes on one 2-core machine, 100-byte values, and fdatasync on a quorum before every acknowledgement (see
 # bench/RESULTS.md). Run `loggos bench coordination` to measure another machine.
-WRITES_PER_S: Final = 9_742.0  # 50 clients, one write at a time each
+WRITES_PER_S: Final = 8_617.0  # 50 clients, one write at a time each
 WRITES_PIPELINED_PER_S: Final = 75_718.0
 READS_PER_S: Final = 49_843.0
-WRITE_MS: Final = 1.61  # one client, median
+WRITE_MS: Final = 1.58  # one client, median
 FAILOVER_MS: Final = 22.5  # median after the leader is killed
 ITEM_KB_MAX: Final = 1024.0  # the maximum size of one request
 TREE_GB_MAX: Final = 2.0  # rule of thumb: every node keeps the tree in memory and loads it at startup
