@@ -8,7 +8,7 @@ import pytest
 
 from loggos.base.errors import StorageError
 from loggos.bench.micro.slot import MemoryEnvironment, MemoryNetwork
-from loggos.files.webhdfs.http import HttpConnection, HttpResponse
+from loggos.files.http import HttpConnection, HttpResponse
 from loggos.host.environment import HostEnvironment
 from loggos.node.http_server import HttpServer
 from loggos.node.wire import FrameReader

@@ -64,7 +64,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/streams/kafka/server.py", "KafkaServer._call_async_handler"): "the same, for an answer that takes time",
     ("src/loggos/streams/kafka/secure_server.py", "SecureKafkaServer._answer_raw_token"): "the same, for a bare SASL message",
     ("src/loggos/coordination/zookeeper/secured.py", "SecuredConnection._fail_slowly"): "the same, for a ZooKeeper sign-in",
-    ("src/loggos/files/webhdfs/http.py", "HttpConnection._serve"): "the same, for a response that is being sent",
+    ("src/loggos/files/http.py", "HttpConnection._serve"): "the same, for a response that is being sent",
     ("src/loggos/node/http_server.py", "_Connection._respond_later"): "supervision: what fails is answered with 500, logged",
     ("src/loggos/ui/workers.py", "Workers._work"): "the future raises the error in the page that waits for it",
     ("src/loggos/operations/backup/source.py", "BackupSource._respond"): "supervision: a read that fails is refused, and logged",

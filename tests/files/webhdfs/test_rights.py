@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from loggos.files.limits import LISTING_ENTRIES
-from loggos.files.webhdfs.path_grants import PathGrants
+from loggos.files.path_grants import PathGrants
 from loggos.files.webhdfs.rights import RIGHTS
 from loggos.security.grants import Operation, Principal, ResourceType
 from tests.files.webhdfs.asking import METHODS

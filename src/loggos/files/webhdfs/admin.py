@@ -12,12 +12,12 @@ from loggos.files.blocks import extents, placement
 from loggos.files.blocks.table_rows import AdminState, Block
 from loggos.files.commands import MoveReplica, SetMode
 from loggos.files.context import WEBHDFS, address_of, paced
+from loggos.files.http import HttpResponse
 from loggos.files.limits import FSCK_LISTED_MAX, MOVES_MAX
 from loggos.files.namespace import checks, traversal
 from loggos.files.namespace.inodes import Directory, usage
 from loggos.files.store import transfer_protocol
 from loggos.files.webhdfs.call import EMPTY, SHORT_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
-from loggos.files.webhdfs.http import HttpResponse
 
 
 class _BlockCounts(NamedTuple):

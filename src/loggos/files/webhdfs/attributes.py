@@ -12,12 +12,12 @@ import msgspec
 
 from loggos.files.commands import AclEdit, EditAcl, RemoveXattr, SetOwner, SetPermission, SetQuota, SetTimes, SetXattr, UserChange
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.limits import NAME_BYTES_MAX, XATTR_BYTES_MAX
 from loggos.files.namespace import checks
 from loggos.files.namespace.attributes import check_xattr, may_access_xattr
 from loggos.files.namespace.inodes import STICKY
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
-from loggos.files.webhdfs.http import HttpResponse
 
 _ACL_ENTRY: Final = re.compile(r"(default:)?(user|group|mask|other):[A-Za-z0-9._-]{0,255}:([r-][w-][x-])?")
 _ACL_DOMAIN: Final = "(default:)?(user|group|mask|other):[[A-Za-z_][A-Za-z0-9._-]]*:([rwx-]{3})?"  # as in Hadoop's error message

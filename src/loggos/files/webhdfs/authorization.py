@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from loggos.files.commands import MakeDirectories
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.namespace import checks, paths
+from loggos.files.path_grants import PathGrants
 from loggos.files.service import FileService
 from loggos.files.webhdfs.authentication import Authenticator
 from loggos.files.webhdfs.call import Session, WebHdfsCall, unknown_operation
-from loggos.files.webhdfs.http import HttpResponse
-from loggos.files.webhdfs.path_grants import PathGrants
 from loggos.files.webhdfs.rights import RIGHTS, MissingRight, administrator
 from loggos.files.webhdfs.sign_in import Sessions
 from loggos.security.denials import ask_for_grant

@@ -8,10 +8,10 @@ import msgspec
 
 from loggos.files.blocks import extents, placement
 from loggos.files.context import paced
+from loggos.files.http import HttpResponse
 from loggos.files.limits import BLOCKS_LISTED_MAX
 from loggos.files.namespace import checks
 from loggos.files.webhdfs.call import Operations, WebHdfsCall, json
-from loggos.files.webhdfs.http import HttpResponse
 
 
 async def storage(call: WebHdfsCall) -> HttpResponse:

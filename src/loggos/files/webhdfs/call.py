@@ -17,12 +17,12 @@ import msgspec
 
 from loggos.files.commands import Caller
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
+from loggos.files.http import HttpRequest, HttpResponse
 from loggos.files.limits import HTTP_PARSE_CACHE_SIZE
 from loggos.files.namespace import paths
 from loggos.files.namespace.inodes import Inode
+from loggos.files.path_grants import PathGrants
 from loggos.files.service import FileService
-from loggos.files.webhdfs.http import HttpRequest, HttpResponse
-from loggos.files.webhdfs.path_grants import PathGrants
 from loggos.security.access import Client, TrackedConnection
 from loggos.security.grants import Principal
 

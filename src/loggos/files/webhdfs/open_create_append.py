@@ -21,13 +21,13 @@ from loggos.base.interfaces import Buffer
 from loggos.files.blocks import extents
 from loggos.files.commands import CreateOptions
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE
 from loggos.files.namespace import checks
 from loggos.files.namespace.inodes import File
 from loggos.files.uploads import Upload
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SECOND_STEP, SHORT_MAX, Operations, WebHdfsCall, json, parameters
 from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum
-from loggos.files.webhdfs.http import HttpResponse
 from loggos.files.webhdfs.write_operations import replication
 
 _CREATE_FLAGS: Final = (

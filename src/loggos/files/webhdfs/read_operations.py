@@ -12,6 +12,7 @@ import msgspec
 
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.limits import LISTING_ENTRIES
 from loggos.files.maintenance import trash
 from loggos.files.namespace import acls, checks, paths
@@ -20,7 +21,6 @@ from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.webhdfs import json_objects
 from loggos.files.webhdfs.call import EMPTY, JSON, LONG_MAX, Operations, WebHdfsCall, json, outside_domain
-from loggos.files.webhdfs.http import HttpResponse
 
 
 def _status(call: WebHdfsCall, node: Inode, name: str = "") -> json_objects.JsonObject:

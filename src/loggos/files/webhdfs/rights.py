@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+from loggos.files.path_grants import PathGrants
 from loggos.files.webhdfs import write_operations
 from loggos.files.webhdfs.call import WebHdfsCall
-from loggos.files.webhdfs.path_grants import PathGrants
 from loggos.security.grants import ADMIN_ROLE, Operation
 
 READ, WRITE, CREATE, DELETE = Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE

@@ -16,6 +16,7 @@ from loggos.base.interfaces import Server
 from loggos.base.stopping import REDIRECT_S, STALLED_CLIENT_S, TRANSFERS_S, wait_until
 from loggos.files.context import WEBHDFS, address_of, paced
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpConnection, HttpRequest, HttpResponse, HttpTraffic
 from loggos.files.limits import HTTP_IDLE_TIMEOUT_MS
 from loggos.files.namespace import checks, paths, traversal
 from loggos.files.service import FileService
@@ -42,7 +43,6 @@ from loggos.files.webhdfs.call import (
     parameters,
     unknown_operation,
 )
-from loggos.files.webhdfs.http import HttpConnection, HttpRequest, HttpResponse, HttpTraffic
 from loggos.node.metrics import Histogram
 from loggos.node.origin_check import OriginCheck
 from loggos.protocols.port_query import format_answer, is_port_query

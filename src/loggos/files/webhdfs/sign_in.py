@@ -15,12 +15,12 @@ from loggos.base.errors import NotReadyError
 from loggos.files.commands import GRANT_HOLDERS, Caller
 from loggos.files.context import WEBHDFS, FilesContext
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpConnection
 from loggos.files.limits import SIGN_IN_REUSE_MS
 from loggos.files.namespace.inodes import SUPERGROUP
+from loggos.files.path_grants import PathGrants
 from loggos.files.webhdfs import tokens
 from loggos.files.webhdfs.call import Session, WebHdfsCall
-from loggos.files.webhdfs.http import HttpConnection
-from loggos.files.webhdfs.path_grants import PathGrants
 from loggos.security.access import Client, SignInError, client_of
 from loggos.security.basic_auth import parse_basic
 from loggos.security.delegation_tokens import parse_token

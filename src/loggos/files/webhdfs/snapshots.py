@@ -7,13 +7,13 @@ from datetime import UTC, datetime
 from loggos.files.commands import AllowSnapshots, DropSnapshot, RenameSnapshot, TakeSnapshot
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.limits import LISTING_ENTRIES, NAME_BYTES_MAX, SNAPSHOTS_MAX
 from loggos.files.namespace import checks, paths, traversal
 from loggos.files.namespace.inodes import Directory
 from loggos.files.namespace.snapshot_diff import SnapshotDiff
 from loggos.files.webhdfs import json_objects
 from loggos.files.webhdfs.call import EMPTY, Operations, WebHdfsCall, json
-from loggos.files.webhdfs.http import HttpResponse
 
 
 def _path(call: WebHdfsCall, name: str) -> str:

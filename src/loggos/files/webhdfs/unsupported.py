@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.webhdfs.call import Operations, WebHdfsCall, json
-from loggos.files.webhdfs.http import HttpResponse
 
 _HOT: Final = {
     "copyOnCreateFile": False, "creationFallbacks": [], "id": 7, "name": "HOT", "replicationFallbacks": ["ARCHIVE"],

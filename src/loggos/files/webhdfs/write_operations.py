@@ -5,11 +5,11 @@ from __future__ import annotations
 from loggos.files.commands import Concat, Delete, MakeDirectories, Rename, RenameMode, SetReplication, Truncate
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import HttpResponse
 from loggos.files.limits import CONCAT_SOURCES_MAX, REPLICATION_MAX
 from loggos.files.namespace import checks, paths, traversal
 from loggos.files.namespace.inodes import STICKY, Directory, File
 from loggos.files.webhdfs.call import EMPTY, SHORT_MAX, Operations, WebHdfsCall, boolean, invalid_parameter
-from loggos.files.webhdfs.http import HttpResponse
 
 
 def replication(call: WebHdfsCall) -> int:
