@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from loggos.analytics.tables.pointers import ROOT
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError
-from loggos.fleet.secrets.sealing import has_former_key
 from loggos.node.config import NodeConfig
 from loggos.operations.checks.tables import unreadable
 from loggos.operations.monitor.context import NodeView
@@ -26,6 +25,7 @@ from loggos.operations.monitor.supervisor import TABLES_ZNODE
 from loggos.operations.recovery import recover
 from loggos.operations.settings import SettingRow, seal_setting, unseal_setting
 from loggos.security.profile import load_profile
+from loggos.security.sealing import has_former_key
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.chaos.volumes import fill, small_volume
 from tests.cli.kit import LOGGOS, environment

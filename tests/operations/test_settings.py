@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from loggos.admin.api.calls import AdminCall
 from loggos.admin.api.settings import Value, put
 from loggos.base.errors import ConfigError
-from loggos.fleet.secrets.sealing import unseal
 from loggos.node.api import ApiError
 from loggos.operations.backup.schedule import SCHEDULE
 from loggos.operations.settings import (
@@ -24,6 +23,7 @@ from loggos.operations.settings import (
     unseal_setting,
 )
 from loggos.security.grants import ADMIN_ROLE, Principal
+from loggos.security.sealing import unseal
 from tests.base.machine_suite import CHECKS, Driver
 
 KEYS = [bytes(32)]

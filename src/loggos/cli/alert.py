@@ -22,7 +22,6 @@ from loggos.cli.options import PERIOD_MS, as_typed
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient
 from loggos.fleet.fleet_file.values import suggestion
-from loggos.fleet.secrets.sealing import Protection
 from loggos.operations.alerts import manage, urls
 from loggos.operations.alerts.settings import (
     HEARTBEAT,
@@ -36,6 +35,7 @@ from loggos.operations.alerts.settings import (
     read_alert_settings,
 )
 from loggos.operations.problems.kinds import KINDS
+from loggos.security.sealing import Protection
 
 alert_app = command_group("Send the cluster's problems to mail, chat or a webhook.")
 

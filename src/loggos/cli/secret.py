@@ -23,8 +23,8 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, com
 from loggos.cli.tables import show
 from loggos.fleet.applications import prefix_of
 from loggos.fleet.fleet_file.application import parse_application_name
-from loggos.fleet.secrets.sealing import VALUE_BYTES_MAX, Protection
 from loggos.fleet.secrets.variables import as_variable, is_variable
+from loggos.security.sealing import VALUE_BYTES_MAX, Protection
 
 ENV_FILE_BYTES_MAX: Final = 256 << 10  # all of its values go into one entry of the log
 GENERATED_BYTES: Final = 32

@@ -16,7 +16,7 @@ from loggos.base.errors import ConfigError
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
-from loggos.fleet.secrets.sealing import Protection, protection_of, seal, unseal
+from loggos.security.sealing import Protection, protection_of, seal, unseal
 
 SETTINGS: Final = 21  # the state machine's id
 NAME_CHARS_MAX: Final = 256

@@ -18,7 +18,6 @@ from loggos.cli.init_cluster import StartOptions, init_from_backup
 from loggos.cli.passphrase import read_passphrase
 from loggos.cli.restore_source import RestoreSource
 from loggos.fleet.commands import FLEET
-from loggos.fleet.secrets.sealing import seal, unseal
 from loggos.fleet.table_rows import Secret
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions
@@ -32,6 +31,7 @@ from loggos.operations.backup.restore import Restore
 from loggos.operations.backup.verify_and_prune import Verifier, prune
 from loggos.operations.recovery import offline_registry
 from loggos.operations.settings import SETTINGS, SettingRow, seal_setting, unseal_setting
+from loggos.security.sealing import seal, unseal
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line
 from tests.operations.backup.test_repository import NAMES, add_backup, backup_of_topic, node, restore, restored_state, store

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from loggos.analytics.tables.pointers import ROOT
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.blocks.table_rows import DataNode
-from loggos.fleet.secrets.sealing import seal
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import Cause, Exit, RolloutState, Run, RunState, Secret, TaskState
 from loggos.operations.problems import nodes, security
@@ -25,6 +24,7 @@ from loggos.operations.problems.visibility import TABLES_ROOT, visible_to
 from loggos.operations.problems.workloads import workload_problems
 from loggos.security.certificates import issue_certificate
 from loggos.security.grants import ANONYMOUS, Principal
+from loggos.security.sealing import seal
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import NodeContexts, OperatorCertificate
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, READY, RUNNING, ended, rows

@@ -13,13 +13,13 @@ from loggos.fleet.api.calls import FleetRight, allows, commit, require
 from loggos.fleet.applications import APPLICATIONS_LEVEL, INSTALLER_PREFIX, ChangeSecrets, prefix_of, scope_of
 from loggos.fleet.commands import RESEAL_LEVEL, RemoveSecret, Reseal, SetSecret
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.secrets.sealing import NONCE_BYTES, VALUE_BYTES_MAX, has_former_key, protection_of, seal, unseal
 from loggos.fleet.secrets.variables import as_variable, is_reserved
 from loggos.fleet.table_rows import Secret, Task
 from loggos.fleet.validation import NAME_RULE, is_name
 from loggos.fleet.workloads import SecretRef, WorkloadSpec, scoped
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.security.sealing import NONCE_BYTES, VALUE_BYTES_MAX, has_former_key, protection_of, seal, unseal
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -9,7 +9,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.plurals import counted
-from loggos.fleet.secrets.sealing import Protection, protection_of
 from loggos.fleet.tables import FleetTables
 from loggos.operations.certificates.hosts import OrderPlan, own_certificates, proxy_spec
 from loggos.operations.certificates.state import WARNING_SHARE, HostState
@@ -17,6 +16,7 @@ from loggos.operations.certificates.views import ordered_view, utc
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem, Severity
 from loggos.operations.problems.wording import node_link
+from loggos.security.sealing import Protection, protection_of
 
 DAY_S: Final = 86_400
 # Its name, the days of notice, and the remedy. ACME clients renew with 30 days left, and a node with 60.

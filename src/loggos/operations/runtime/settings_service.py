@@ -13,7 +13,6 @@ from loggos.base.errors import ConfigError
 from loggos.base.ids import Index, NodeId
 from loggos.base.state_machine import Command
 from loggos.base.stopping import wait_until
-from loggos.fleet.secrets.sealing import NONCE_BYTES, has_former_key
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.proposals import Proposer
 from loggos.node.replica import Replica
@@ -28,6 +27,7 @@ from loggos.operations.settings import (
     seal_setting,
     unseal_setting,
 )
+from loggos.security.sealing import NONCE_BYTES, has_former_key
 
 LEVEL_WAIT_S: Final = 3.0  # for a cluster without writes to raise its feature level
 

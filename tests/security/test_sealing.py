@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.secrets.sealing import NONCE_BYTES, Protection, protection_of, seal, unseal
+from loggos.security.sealing import NONCE_BYTES, Protection, protection_of, seal, unseal
 
 KEY, OTHER_KEY = bytes(32), bytes(range(32))
 NONCE = bytes(NONCE_BYTES)
