@@ -46,7 +46,7 @@ def show_nodes(description: dict[str, Any]) -> None:
         print(f"log: {description['log']}")
         print(f"to stop: loggos down --data {shlex.quote(description['data'])}")
     if serving and "webhdfs" in serving[0]:
-        print(f"Kafka: {serving[0]['kafka']}; WebHDFS: {serving[0]['webhdfs']}")
+        print(f"Kafka: {serving[0]['kafka']}; S3 and WebHDFS: {serving[0]['webhdfs']}")
     if serving and "fleet" in serving[0]:
         print(f"fleet API: {serving[0]['fleet']}; proxy, for services with a route: {serving[0]['proxy']}")
     if "ui" in description:

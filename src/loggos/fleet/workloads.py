@@ -191,6 +191,18 @@ class WorkloadSpec(Record, frozen=True):
     body_bytes_max: int = 0  # of a request through the proxy, whose own specification has the default of this and the next
     silence_ms: int = 0  # how long such a request may pass without data
     streams_uploads: bool = False
+    bucket: str = ""  # its tasks get an S3 key for this bucket
+    bucket_url: str = ""  # "scheme://host[:port]" at which the proxy serves the bucket
+
+    @property
+    def bucket_host(self) -> str:
+        """The host name in `bucket_url`, or ""."""
+        return self.bucket_url.partition("://")[2].partition(":")[0]
+
+    @property
+    def proxied(self) -> tuple[str, ...]:
+        """All routes that the proxy serves because of this workload: its own, and its bucket's."""
+        return (*self.routes, f"{self.bucket_host}/{self.bucket}") if self.bucket_url else self.routes
 
     @property
     def acts_as(self) -> str:

@@ -353,7 +353,7 @@ class ClusterSupervisor:
         if "fleet" in found:
             found["proxy"] = f"http://{config.address_of(config.services['fleet']['proxy_port'])}"
         if "webhdfs" in found:
-            found["webhdfs"] = f"{scheme}://{found['webhdfs']}"
+            found["webhdfs"] = found["s3"] = f"{scheme}://{found['webhdfs']}"
         return found if child.is_serving else {**found, "error": child.error or "it does not serve yet"}
 
     # --- running -------------------------------------------------------------------------------------------------------------

@@ -88,6 +88,7 @@ class Cluster:
     - `hosts`: the ZooKeeper connection string, "host:port,…".
     - `kafka`: the Kafka bootstrap servers, or "" if Kafka is not served.
     - `webhdfs`: each node's WebHDFS URL, or an empty list if WebHDFS is not served.
+    - `s3`: each node's S3 endpoint, likewise.
     - `profile`: the path of the administrator's profile, or "" if the cluster is not secured.
     - `nodes`: each node's entry from `loggos up --json`. With the fleet, it has the addresses "fleet" and "proxy".
     - `faults`: kills, pauses and partitions nodes.
@@ -122,6 +123,7 @@ class Cluster:
         self.hosts: Final[str] = ",".join(node["zookeeper"] for node in self.nodes)
         self.kafka: Final[str] = ",".join(node["kafka"] for node in self.nodes if "kafka" in node)
         self.webhdfs: Final[list[str]] = [node["webhdfs"] for node in self.nodes if "webhdfs" in node]
+        self.s3: Final[list[str]] = [node["s3"] for node in self.nodes if "s3" in node]
         self.faults = Faults(self)
 
     def send_command(self, what: str, **details: Any) -> dict[str, Any]:

@@ -7,10 +7,12 @@ its own helper.
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 import pytest
 
+from loggos.protocols.s3_variables import s3_variables
 from loggos.testing.cluster import Cluster, Server, preload, unload
 from loggos.testing.fixtures import CLUSTERS, Scope, cluster_fixture
 
@@ -21,6 +23,7 @@ NAMES: Final = (
     b"kafka_bootstrap_servers",
     b"files_cluster",
     b"webhdfs_url",
+    b"s3_endpoint_url",
 )
 
 
@@ -97,3 +100,16 @@ files_cluster = cluster_fixture(nodes=1, scope="function", files=True)
 def webhdfs_url(files_cluster: Cluster) -> str:
     """The WebHDFS URL ("http://host:port") of a cluster that only this test uses."""
     return files_cluster.webhdfs[0]
+
+
+@pytest.fixture
+def s3_endpoint_url(files_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The S3 endpoint of a cluster that only this test uses. During the test, the AWS_* variables lead clients to it."""
+    from loggos.base.users import process_user
+
+    for name in [name for name in os.environ if name.startswith("AWS_")]:  # so that no test reaches the developer's account
+        monkeypatch.delenv(name)
+    no_files = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
+    for name, value in (s3_variables(files_cluster.s3[0], process_user(), "unchecked") | no_files).items():
+        monkeypatch.setenv(name, value)
+    return files_cluster.s3[0]

@@ -108,6 +108,8 @@ def session_spec(spec: WorkloadSpec, request: OpenSession) -> WorkloadSpec:
         environment=spec.environment,
         secrets=spec.secrets,
         roles=spec.roles,
+        bucket=spec.bucket,
+        bucket_url=spec.bucket_url,
         may_submit=spec.may_submit,
         is_run_as_submitter=spec.is_run_as_submitter,
         needs_port=spec.kind is Kind.SERVICE or spec.needs_port or bool(spec.port),
