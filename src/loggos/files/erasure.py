@@ -308,10 +308,10 @@ class FileEraser:
     async def await_deletions(self) -> list[str]:
         """Wait until this node has durably deleted the block files that the metadata does not assign to it.
 
-        Returns an empty list, or an error message if some are left after WAIT_S.
+        Downloads do not delay this. Returns an empty list, or an error message if some are left after WAIT_S.
         """
         disk = self._files.env.disk
-        left = await self._garbage_files()
+        left = self._files.erasing = await self._garbage_files()
         for _ in range(int(WAIT_S * 1000 / RECONCILE_INTERVAL_MS)):
             if not left:
                 await disk.sync_dir(DIRECTORY)

@@ -58,6 +58,11 @@ PEER_CONNECTIONS_MAX: Final = 64  # incoming block transfer connections, besides
 CONCURRENT_SCANS_MAX: Final = 8  # long reads that bypass the page cache at the same time; each holds up to 3 read-ahead units
 SCANS_REMEMBERED: Final = 128  # about as many long ranges as a node's page cache can hold
 HANDLES_MAX: Final = 64  # open block files
+PIN_S_MAX: Final = 3_600  # how long readers can keep the blocks of a replaced or deleted file on disk
+PIN_IDLE_S_MAX: Final = 60  # how long one request can pin a version; a stalled download gets as long
+PINNED_VERSIONS_BYTES_MAX: Final = 8 << 20  # Beyond this much memory, the least recently used versions lose their pins.
+PINNED_VERSION_BYTES: Final = 800  # an estimate for one version, without its path and extents
+PIN_QUERY_BLOCKS_MAX: Final = 10_000  # per request to another node, which answers without yielding
 
 # --- background maintenance -----------------------------------------------------------------------------------------------------
 RECONCILE_INTERVAL_MS: Final = 500  # between two passes over the blocks that changed

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import ClassVar
 
@@ -16,13 +16,14 @@ from loggos.files.change_sender import NO_QUORUM, ChangeSender
 from loggos.files.commands import Caller
 from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX
+from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX, PIN_S_MAX
 from loggos.files.namespace.inodes import File
 from loggos.files.state_machine import LOCK_HOLDER, lock_lost
 from loggos.files.store.block_format import IoSizes
 from loggos.files.store.block_reader import BlockReader
 from loggos.files.store.block_store import BlockStore
 from loggos.files.store.peers import BlockPeers
+from loggos.files.store.pins import BlockPins
 from loggos.files.store.pipeline import PipelineFactory
 from loggos.files.store.small_files import SmallFilePacker
 
@@ -39,6 +40,7 @@ class FileService:
     """
 
     SIZES: ClassVar[IoSizes] = IoSizes()
+    PIN_LIMIT_S: ClassVar[int] = PIN_S_MAX
     BLOCK_STORE: ClassVar[type[BlockStore]] = BlockStore
     PIPELINES: ClassVar[type[PipelineFactory]] = PipelineFactory
     READER: ClassVar[type[BlockReader]] = BlockReader
@@ -54,7 +56,9 @@ class FileService:
         self._barriers = ReadBarriers(context.env.loop, context.log)
         self.sender = ChangeSender(context)
         self.block_store = self.BLOCK_STORE(context.env.disk)
-        self.peers = BlockPeers(context, self.block_store)
+        self.pins = BlockPins(self.machine, context.env.loop.time, self.PIN_LIMIT_S)
+        self.erasing: set[int] = set()  # the blocks that an erasure waits for, which are deleted in spite of pins
+        self.peers = BlockPeers(context, self.block_store, self.pins)
         self.pipelines = self.PIPELINES(context, self.sender, self.peers)
         self.reader = self.READER(context, self.sender, self.peers, self.block_store, self.SIZES)
         self.merging_appends: set[int] = set()  # the ids of the files whose appends are being merged
@@ -110,24 +114,35 @@ class FileService:
 
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
-    def locate(self, content: bytes) -> list[tuple[Block, int, int]]:
-        """Return the block, start and end of each block range in `content`, an existing file's encoded list of ranges."""
-        return [(self.machine.blocks.all[block], offset, offset + size) for block, offset, size in extents.unpack(content)]
+    def locate(self, content: bytes, pinned: Mapping[int, Block] | None = None) -> list[tuple[Block, int, int]]:
+        """Return the block, start and end of each block range in `content`, a file's encoded list of ranges.
 
-    async def read(self, path: str, file: File, start: int, end: int) -> AsyncIterator[list[memoryview]]:
-        """Yield a byte range of a file that was just looked up, with the content that it had then.
-
-        Raises FilesError if a block is missing, or if the file was replaced, truncated or deleted and its blocks are gone.
+        The file must exist, or else `pinned` must have its blocks.
         """
+        blocks = pinned or self.machine.blocks.all
+        return [(blocks[block], offset, offset + size) for block, offset, size in extents.unpack(content)]
+
+    async def read(
+        self, path: str, file: File, start: int, end: int, pinned: Mapping[int, Block] | None = None
+    ) -> AsyncIterator[list[memoryview]]:
+        """Yield a byte range of a file that was just looked up, or whose blocks are `pinned`, with the content that it had then.
+
+        Its blocks are pinned until the iterator ends or is dropped. Raises FilesError if a block is missing, or if the file was
+        replaced, truncated or deleted and its pin was overridden.
+        """
+        reader = object()
         while start < end:
-            for block, first, last in self.locate(extents.subrange(file.extents, start, end)):
-                try:
+            ranges = self.pins.reads[reader] = self.locate(extents.subrange(file.extents, start, end), pinned)
+            try:
+                for block, first, last in ranges:
                     async for packet in self.reader.read_range(block, first, last):
                         start += sum(map(len, packet))
                         yield packet
-                except FilesError as missing:
-                    file = await self._reopen(path, file, block, missing)
-                    break
+            except FilesError as missing:
+                file = await self._reopen(path, file, block, missing)
+                pinned = None
+            finally:
+                del self.pins.reads[reader]
 
     async def _reopen(self, path: str, was: File, block: Block, missing: FilesError) -> File:
         """Look up a file again after reading `block` failed with the error `missing`, in case its bytes were moved.

@@ -4,6 +4,7 @@ import io
 import os
 import pickle
 from contextlib import ExitStack
+from pathlib import Path
 
 import pyarrow
 import pytest
@@ -14,6 +15,7 @@ from pyarrow import parquet
 from loggos.cli.fs.main import main
 from loggos.client.files.filesystem import LoggosFileSystem
 from tests.client.files.servers import MB
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
 
@@ -141,14 +143,35 @@ def test_an_archive_of_fsspecs_zip_file_system_is_written(fs, top):
     assert ZipFileSystem(fs.unstrip_protocol(f"{top}/a.zip")).cat("member") == b"content"
 
 
-def test_a_pickled_reader_notices_a_rewrite_in_place(fs, top):
+def test_a_pickled_reader_keeps_its_version_across_a_rewrite_in_place(fs, top):
     fs.pipe(path := f"{top}/f", b"0123")
     pickled = pickle.dumps(fs.open(path))
     assert pickle.loads(pickled).read() == b"0123"
     fs.truncate(path, 0)
     fs.pipe_file(path, b"abcd", "append")
+    assert pickle.loads(pickled).read() == b"0123"
+
+
+def test_a_version_that_is_not_pinned_is_never_mixed_with_the_next(fs, top):
+    fs.pipe(path := f"{top}/f", b"0123")
+    version = fs.api.versioned_status(path)
+    fs.truncate(path, 0)
+    fs.pipe_file(path, b"abcd", "append")
     with pytest.raises(OSError, match="replaced or truncated"):
-        pickle.loads(pickled).read()
+        next(fs.api.read(path, version, 2, 4))
+
+
+def test_an_open_file_and_a_download_outlive_the_blocks_of_an_unread_file(fs, file_server, top):
+    content = os.urandom(24 * MB)
+    fs.pipe({f"{top}/open": content[: 2 * MB], f"{top}/streamed": content, f"{top}/unread": content[: 2 * MB]})
+    file, stream = fs.open(f"{top}/open", cache_type="none"), fs.stream(f"{top}/streamed")
+    head, first = file.read(10), next(stream)
+    (located,) = fs.api.get("GET_BLOCK_LOCATIONS", f"{top}/unread")["locatedBlocks"]
+    (unread,) = Path(file_server.nodes[0]["data"]).glob(f"**/blocks/{located['block']['blockId']}")
+    for name in ("open", "streamed", "unread"):
+        fs.rm(f"{top}/{name}")
+    wait_for(lambda: not unread.exists())
+    assert head + file.read() == content[: 2 * MB] and first + b"".join(stream) == content
 
 
 def test_the_listing_of_a_url_serves_duckdb(fs, top):

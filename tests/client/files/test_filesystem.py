@@ -141,9 +141,12 @@ def test_a_reader_never_mixes_two_versions(fs, top, other):
     with fs.open(f"{top}/f", cache_type="none") as file:
         assert file.read(2) == b"01"
         fs.pipe(f"{top}/f", other)
-        with pytest.raises(OSError, match="replaced") as caught:
-            file.read()
-    assert caught.value.errno == errno.ESTALE
+        if fs.is_loggos:
+            assert file.read() == b"23456789"
+        else:
+            with pytest.raises(OSError, match="replaced") as caught:
+                file.read()
+            assert caught.value.errno == errno.ESTALE
 
 
 def test_names_stay_text(fs, top):

@@ -30,6 +30,7 @@ class SmallMachine(FilesStateMachine):
 
 class SmallService(FileService):
     SIZES = IoSizes(piece=1024, pack_piece=512, packet=2048, stride=2048, streaming_threshold=2048, pack=16 << 10, waste=1024)
+    PIN_LIMIT_S = 100
 
 
 class SmallFiles(FilesNodeService):

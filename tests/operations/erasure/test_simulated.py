@@ -398,6 +398,15 @@ def test_a_missing_directory_of_blocks_is_named_and_stops_no_process(one):
     assert "its blocks cannot be checked" in blocker
 
 
+def test_an_open_file_does_not_delay_its_erasure(one):
+    one.files("PUT", "/f", "CREATE", SECRET * 500)
+    one.files("GET", "/f", "GETFILESTATUS", truncations="true", pin=60)
+    one.files("DELETE", "/f", "DELETE")
+    one.sleep(5)
+    assert on_disks(one)
+    assert erase(one, "erase_file", "/f").is_complete and not on_disks(one)
+
+
 def test_snapshots_that_keep_a_file_are_named_and_stay_readable(one):
     one.files("PUT", "/data/old", "CREATE", SECRET)
     one.files("PUT", "/data", "ALLOWSNAPSHOT")

@@ -35,7 +35,7 @@ from loggos.client.files.atomic_write import AtomicUpload, atomic_local_file, bo
 from loggos.client.files.credentials import ProfileArgument, ProfileFile
 from loggos.client.files.errors import os_error
 from loggos.client.files.failover import NodeSelector
-from loggos.client.files.limits import CLUSTERS_KEPT, PART_BYTES, PIECE_BYTES, TIMEOUT_S
+from loggos.client.files.limits import CLUSTERS_KEPT, OPEN_PIN_S, PART_BYTES, PIECE_BYTES, STREAM_PIN_S, TIMEOUT_S
 from loggos.client.files.open_files import Appender, CompressingWriter, Reader, TextWriter, Writer
 from loggos.client.files.patterns import Glob, as_pattern, copy_plan, expand_paths, move_plan
 from loggos.client.files.webhdfs import FileStatus, WebHdfs
@@ -377,7 +377,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **options: Any) -> Reader | Writer | Appender:
         path = self._strip_protocol(path)
         if mode == "rb":
-            version = self.api.versioned_status(path)
+            version = self.api.versioned_status(path, OPEN_PIN_S)
             return Reader(self, path, version, file_info(path, version), **options)
         if mode in ("wb", "xb"):
             part_bytes = max(options.get("blocksize") or PART_BYTES, 1)
@@ -407,7 +407,7 @@ class LoggosFileSystem(AbstractFileSystem):  # type: ignore[misc]
         This is the fastest way to read a large file.
         """
         path = self._strip_protocol(path)
-        version = self.api.versioned_status(path)
+        version = self.api.versioned_status(path, STREAM_PIN_S)
         if version["type"] == "DIRECTORY":
             raise os_error(errno.EISDIR, path)
         return self.api.read(path, version, *slice(start, end).indices(version["length"])[:2])

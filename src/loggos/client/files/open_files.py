@@ -23,7 +23,7 @@ from fsspec.spec import AbstractBufferedFile
 from loggos.client.files.atomic_write import AtomicUpload, body_of
 from loggos.client.files.connections import RequestBody
 from loggos.client.files.errors import os_error
-from loggos.client.files.limits import LINE_BYTES, MEMORY_BYTES
+from loggos.client.files.limits import LINE_BYTES, MEMORY_BYTES, OPEN_PIN_S
 from loggos.client.files.webhdfs import FileStatus, WebHdfs
 
 _logger = logging.getLogger("loggos.client")
@@ -35,7 +35,7 @@ _TEXT_OPENERS: Final = ("loggos.client.files.filesystem", "fsspec.core", "pandas
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
     """A file that is open for reading, with any of fsspec's caches.
 
-    A read raises OSError if the file was replaced or truncated.
+    It reads the version that was opened. A read raises OSError if the file has changed and the server has not kept that version.
     """
 
     def __init__(self, fs: Any, path: str, version: FileStatus, details: dict[str, Any], **options: Any) -> None:
@@ -51,7 +51,7 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         return reopen, (self.fs, self.path, self._version, self.details), {"loc": self.loc}
 
     def _fetch_range(self, start: int, end: int) -> bytes:
-        return b"".join(self.fs.api.read(self.path, self._version, start, min(end, self.size)))
+        return b"".join(self.fs.api.read(self.path, self._version, start, min(end, self.size), OPEN_PIN_S))
 
     def readline(self, size: int | None = -1) -> bytes:
         """Read one line. This replaces fsspec's method, which copies a whole block for each line."""

@@ -21,7 +21,7 @@ from loggos.client.errors import ConnectError, LockLost, OutcomeUnknown
 from loggos.client.files.connections import RequestBody
 from loggos.client.files.errors import UnencodableName, os_error
 from loggos.client.files.failover import NodeSelector, WebHdfsRequest, read_all
-from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES, SCAN_TIMEOUTS, UPLOAD_TIMEOUTS
+from loggos.client.files.limits import LOST_RESPONSES_MAX, PIECE_BYTES, SCAN_TIMEOUTS, STREAM_PIN_S, UPLOAD_TIMEOUTS
 
 FileStatus = dict[str, Any]  # WebHDFS's FileStatus object
 
@@ -79,12 +79,13 @@ class WebHdfs:
         except (FileNotFoundError, NotADirectoryError, UnencodableName):
             return None
 
-    def versioned_status(self, path: str) -> FileStatus:
+    def versioned_status(self, path: str, pin_s: int | None = None) -> FileStatus:
         """Return a file's FileStatus, with which a later `read` can detect that the file was replaced or truncated meanwhile.
 
-        For that purpose a Loggos server includes a count of the file's truncations. Apache HDFS does not.
+        For that purpose a Loggos server includes a count of the file's truncations, and keeps this version readable for `pin_s`
+        seconds. Apache HDFS does neither.
         """
-        return self.status(path, truncations=True)
+        return self.status(path, truncations=True, pin=pin_s)
 
     def _file_id(self, path: str) -> int | None:
         return (self.look(path) or {}).get("fileId")
@@ -118,20 +119,23 @@ class WebHdfs:
             if not str(error.strerror).startswith(f"Offset={start} out of the range"):
                 raise
             return b""
-        status = self.versioned_status(path)
+        status = self.versioned_status(path, STREAM_PIN_S)
         return b"".join(self.read(path, status, *slice(start, end).indices(status["length"])[:2]))
 
-    def read(self, path: str, version: FileStatus, start: int, end: int) -> Iterator[bytes]:
+    def read(self, path: str, version: FileStatus, start: int, end: int, pin_s: int | None = None) -> Iterator[bytes]:
         """Yield the bytes of a file from offset `start` to `end` in chunks, resuming on another node if a response is cut off.
 
-        `version` is the file's status from when it was opened. Raises OSError with ESTALE if it was replaced or truncated since.
+        `version` is the file's status from when it was opened, and `pin_s` extends its pin. Raises OSError with ESTALE if the
+        file was replaced or truncated since, and the server has not kept that version.
         """
+        name = f"{version['fileId']}.{version['truncations']}" if "truncations" in version else None
         cut_off_responses = 0
         while start < end:
-            request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start})
+            request = self._request("GET", "OPEN", path, {"offset": start, "length": end - start, "version": name, "pin": pin_s})
             try:
                 with self.nodes.send(request, lambda reply: reply) as reply:
-                    self._check_same(path, version, end)  # Only at this point has the server chosen which file it sends.
+                    if "X-Loggos-Version" not in reply.headers:
+                        self._check_same(path, version, end)  # Only at this point has the server chosen which file it sends.
                     while piece := reply.read(PIECE_BYTES):
                         start += len(piece)
                         cut_off_responses = 0

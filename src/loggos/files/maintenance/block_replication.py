@@ -29,11 +29,11 @@ from loggos.files.limits import (
     COPY_RETRY_MS,
     COPY_RETRY_MS_MAX,
     COPY_TRIES,
-    DELETION_DELAY_MS,
     DISK_ERROR_BACKOFF_MS,
     REBOOT_GRACE_S,
     RECONCILE_INTERVAL_MS,
 )
+from loggos.files.maintenance.block_deletion import DeletionQueue
 from loggos.files.maintenance.fill_joined_node import take_share
 from loggos.files.service import FileService
 from loggos.files.state_machine import FILES, REGISTRATION, ChangeResult
@@ -65,7 +65,7 @@ class BlockReconciler(BaseLogListener):
         self._down_since_s: dict[int, float] = {}
         self._rebooting: set[int] = set()  # the nodes that were shut down, until they serve blocks again
         self._gone: list[int] = []
-        self._garbage: dict[int, float] = {}  # when each replica was first found to be unneeded
+        self._garbage = DeletionQueue(files)
         self._fetch_queue: list[tuple[int, int]] = []  # a heap of (live replicas, block)
         self._fetching: dict[int, None] = {}
         self._failed: dict[int, tuple[int, float]] = {}  # (failed attempts, time of the next attempt)
@@ -142,7 +142,8 @@ class BlockReconciler(BaseLogListener):
             files.peers.status.replicas = len(self._block_store.held)
             files.peers.status.replica_bytes = self.statistics.used_bytes
             self._fetch_more()
-            await self._delete_garbage()
+            if self._garbage.waiting:
+                await self._delete_garbage()
             if last is not None:
                 await last
             await asyncio.sleep(seconds_until_tick(files.env.clock, RECONCILE_INTERVAL_MS))
@@ -192,7 +193,7 @@ class BlockReconciler(BaseLogListener):
         self.statistics.update(block_id, block)
         self.under_replicated.pop(block_id, None)
         if block_id in self._block_store.held and self.is_garbage(block_id):
-            self._garbage.setdefault(block_id, self._loop.time())
+            self._garbage.add(block_id)
         if block is None or not block.length:
             self._failed.pop(block_id, None)
             return None
@@ -222,19 +223,18 @@ class BlockReconciler(BaseLogListener):
         return self._node not in (*block.holders, *block.damaged)
 
     async def _delete_garbage(self) -> None:
-        old_s = self._loop.time() - DELETION_DELAY_MS / 1000
-        for block_id in [block_id for block_id, since_s in self._garbage.items() if since_s <= old_s]:
+        for block_id in self._garbage.poll():
             # A fetched replica looks like garbage until its ReplicaCopied is applied. A backup reads the blocks of an earlier
             # state, whose files may have been deleted since.
             if block_id not in self._fetching and not self.is_held():
-                del self._garbage[block_id]
+                del self._garbage.waiting[block_id]
                 try:
                     # Check again: the block may have been copied back to this node during the delay.
                     if self.is_garbage(block_id):
                         await self._block_store.remove(block_id)
                 except (StorageError, OutOfSpaceError) as error:
                     logger.warning("cannot delete block %d, will retry: %s", block_id, error)
-                    self._garbage[block_id] = old_s + DISK_ERROR_BACKOFF_MS / 1000
+                    self._garbage.add(block_id, DISK_ERROR_BACKOFF_MS)
 
     # --- fetching --------------------------------------------------------------------------------------------------------------
 

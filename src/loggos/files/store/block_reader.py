@@ -144,7 +144,10 @@ class BlockReader:
         peers = self._peers
         stores = self._blocks.stores
         nodes = nearest_first((*block.holders, *block.damaged), stores, stores[peers.own_id].rack)
-        return sorted(nodes, key=lambda node: (peers.is_excluded(node), node in block.damaged, node != peers.own_id))
+        nodes = sorted(nodes, key=lambda node: (peers.is_excluded(node), node in block.damaged, node != peers.own_id))
+        if block.id not in self._blocks.all:  # A pinned block may have moved before it was dropped.
+            nodes += [store.node for store in stores if store.is_live and store.node not in nodes]
+        return nodes
 
     async def read_replica(
         self, node: int, block: Block, first: int, count: int, bypasses_cache: bool
@@ -160,7 +163,7 @@ class BlockReader:
 
     def _verify_and_report(self, node: int, block: Block, first: int, count: int, stored: Buffer) -> list[memoryview | None]:
         found = self.verify(block, first, count, stored)
-        if not all(found) and node in block.holders:
+        if not all(found) and node in block.holders and block.id in self._blocks.all:
             self.report_corrupt(block.id, node)
         return found
 

@@ -17,8 +17,10 @@ from loggos.files.context import BLOCKS, FilesContext, address_of, resolve_futur
 from loggos.files.limits import EXCLUSION_MS, PEER_CONNECTIONS_MAX, REPLICA_TIMEOUT_MS, RETRY_MS
 from loggos.files.state_machine import REGISTRATION
 from loggos.files.store.block_store import BlockStore
+from loggos.files.store.pins import BlockPins
 from loggos.files.store.transfer_protocol import (
     DISK_FULL,
+    PINS_LEVEL,
     BlockHello,
     BlockRequest,
     BlockRequestError,
@@ -27,6 +29,8 @@ from loggos.files.store.transfer_protocol import (
     FrameType,
     PeerClient,
     PeerHandler,
+    decode_block_ids,
+    encode_block_ids,
 )
 from loggos.node.config import parse_address
 from loggos.node.rejection_log import RejectionLogLimit
@@ -39,9 +43,10 @@ class BlockPeers:
     checksum scan of all replicas. `failures` holds each node's last error.
     """
 
-    def __init__(self, context: FilesContext, block_store: BlockStore) -> None:
+    def __init__(self, context: FilesContext, block_store: BlockStore, pins: BlockPins) -> None:
         self._context = context
         self._block_store = block_store
+        self._pins = pins
         self._loop = context.env.loop
         self.own_id = context.config.id
         self.status = DataNodeStatus()
@@ -170,11 +175,25 @@ class BlockPeers:
                     return msgspec.msgpack.encode(replace(status, compaction_free=self._block_store.compaction_free))
                 case FrameType.SCRUB:
                     self.scrub_requested.set()
+                case FrameType.PINS:
+                    return encode_block_ids(self._pins.needed(decode_block_ids(request.chunks[0])))
         except OutOfSpaceError:
             return BlockRequestError(DISK_FULL)
         except (StorageError, FileNotFoundError) as error:
             return BlockRequestError(str(error))
         return b""
+
+    async def unpinned(self, blocks: list[int]) -> list[int]:
+        """Return those of the dropped `blocks` that no node's readers need, or none if a running node does not respond."""
+        needed = set(self._pins.needed(blocks))
+        stores = self._context.machine.blocks.stores if self._context.log.level >= PINS_LEVEL else ()
+        # This includes the nodes that are stopping, because they finish their downloads.
+        others = [store.node for store in stores if store.node != self.own_id and not self._is_down(store.node)]
+        request = BlockRequest(FrameType.PINS, chunks=(encode_block_ids(blocks),))
+        for pending in [self.request(node, request) for node in others]:
+            response = await pending
+            needed.update(blocks if isinstance(response, BlockRequestError) else decode_block_ids(response))
+        return [block for block in blocks if block not in needed]
 
     async def statuses(self) -> dict[int, DataNodeStatus]:
         """Return the status of each live data node that responds."""

@@ -6,6 +6,7 @@
     READ     the same header; answered with the bytes on disk
     STATUS   answered with a DataNodeStatus in MessagePack
     SCRUB    starts a checksum scan of all replicas
+    PINS     the same header, then block ids u64; answered with those that the node's readers need. From PINS_LEVEL on
     DONE     request id u64, then the result
     FAILED   request id u64, then the reason as text
 
@@ -35,6 +36,7 @@ from loggos.node.wire import frame
 
 logger = logging.getLogger(__name__)
 
+PINS_LEVEL: Final = 6  # an earlier release closes the connection on a PINS frame
 _HELLO: Final = re.compile(rb"blocks (?:1|2 (\d{1,3}) (\d{1,20}) (\d{1,20})) (\d{1,3}) (.*)", re.DOTALL)
 _CALL: Final = struct.Struct(">QQQIB")
 # The request flags. An older release reads _RESERVE as _BYPASS_CACHE, and rejects the write if its disk is full.
@@ -54,6 +56,7 @@ class FrameType(IntEnum):
     SCRUB = 6
     DONE = 7
     FAILED = 8
+    PINS = 9
 
 
 class BlockRequest(NamedTuple):
@@ -119,6 +122,16 @@ def decode_hello(body: Buffer) -> BlockHello:
         raise PeerError("the peer does not speak the block transfer protocol")
     sender, cluster_id, joined, to = (int(number or 0) for number in match.groups()[:4])
     return BlockHello(match[5].decode(errors="replace"), to, sender, cluster_id, joined)
+
+
+def encode_block_ids(blocks: Sequence[int]) -> bytes:
+    """Encode the block ids of a PINS request or of its response."""
+    return struct.pack(f">{len(blocks)}Q", *blocks)
+
+
+def decode_block_ids(body: Buffer) -> tuple[int, ...]:
+    """Decode the block ids of a PINS request or of its response."""
+    return struct.unpack_from(f">{len(body) // _NUMBER.size}Q", body)
 
 
 class _Endpoint(asyncio.BufferedProtocol):
@@ -252,7 +265,8 @@ class PeerHandler(_Endpoint):
             self._connections[self] = True
             return
         number, block, offset, size, flags = _CALL.unpack_from(body)
-        if not FrameType.CREATE <= kind <= FrameType.SCRUB or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
+        is_request = FrameType.CREATE <= kind <= FrameType.SCRUB or kind is FrameType.PINS
+        if not is_request or size > PEER_FRAME_BYTES_MAX // 2 or offset >> 32:
             raise PeerError("received an invalid block request")
         self._add_load(1)
         request = BlockRequest(

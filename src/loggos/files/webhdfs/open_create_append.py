@@ -17,14 +17,14 @@ from functools import lru_cache, partial
 from typing import Final
 from urllib.parse import quote
 
-from loggos.base.interfaces import Buffer
-from loggos.files.blocks import extents
 from loggos.files.commands import CreateOptions
-from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.downloads import respond_with_range
+from loggos.files.errors import ErrorKind, FilesError, file_not_found
 from loggos.files.http import HttpResponse
-from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE
+from loggos.files.limits import BLOCK_BYTES_MIN, HTTP_PARSE_CACHE_SIZE, PIN_IDLE_S_MAX
 from loggos.files.namespace import checks
-from loggos.files.namespace.inodes import File
+from loggos.files.namespace.inodes import File, Inode
+from loggos.files.store.pins import VersionKey, version_of
 from loggos.files.uploads import Upload
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, PREFIX, SECOND_STEP, SHORT_MAX, Operations, WebHdfsCall, json, parameters
 from loggos.files.webhdfs.checksum import CHUNK_BYTES, FileChecksum
@@ -143,35 +143,54 @@ async def append(call: WebHdfsCall) -> HttpResponse:
     return EMPTY
 
 
-async def _readable(call: WebHdfsCall) -> File:
-    file = checks.require_file(await call.require_inode(), call.path)
+def _readable(call: WebHdfsCall, node: Inode | None) -> File:
+    if node is None:
+        raise file_not_found(call.path)
+    file = checks.require_file(node, call.path)
     checks.check_access(call.by, file, call.path, checks.READ)
     return file
 
 
 async def open_file(call: WebHdfsCall) -> HttpResponse:
-    """OPEN: stream a byte range of a file.
-
-    The first packet is read before the response starts, so that a failure to read it gets an error response.
-    """
+    """OPEN: stream a byte range of a file."""
     start = call.number("offset", 0)
-    length = call.number("length", LONG_MAX)
-    file = await _readable(call)
+    end = start + call.number("length", LONG_MAX)
+    await call.files.read_barrier()
+    if "version" in call.params and (response := await _open_version(call, start, end)) is not None:
+        return response
+    file = _readable(call, call.lookup())
     if start > file.length:
         raise _offset_out_of_range(call, start, file)
-    end = min(start + length, file.length)
-    if extents.count(file.extents) == 1 and start < end:
-        block, offset, _ = call.files.locate(file.extents)[0]
-        if whole := call.files.reader.read_cached(block, offset + start, offset + end):
-            return HttpResponse(200, whole)
-    packets = call.files.read(call.path, file, start, end)
-    first: list[Buffer] = [*await anext(packets, [])]
-    return HttpResponse(200, first, rest=packets, size=end - start)
+    return await respond_with_range(call.files, call.path, file, start, min(end, file.length))
+
+
+async def _open_version(call: WebHdfsCall, start: int, end: int) -> HttpResponse | None:
+    """Respond with a range of the version that the request names, or return None if this node cannot serve all of it.
+
+    A header confirms the version, because other servers ignore the parameter.
+    """
+    files = call.files
+    key = VersionKey(call.by.user, call.path, call.text("version"))
+    seconds = call.number("pin", 0, maximum=PIN_IDLE_S_MAX)
+    node = call.lookup()
+    if isinstance(node, File) and version_of(node) == key.version and end <= node.length:
+        file = _readable(call, node)
+        if seconds:
+            files.pins.pin(key.user, key.path, file, seconds)
+        response = await respond_with_range(files, call.path, file, start, end)
+    elif (pinned := files.pins.renew(key, seconds)) is not None and end <= pinned.file.length:
+        try:
+            response = await respond_with_range(files, call.path, pinned.file, start, end, pinned.blocks)
+        except FilesError:  # Its blocks are gone, so the client must not retry.
+            return None
+    else:
+        return None
+    return response._replace(headers=f"X-Loggos-Version: {key.version}\r\n")
 
 
 async def checksum(call: WebHdfsCall) -> HttpResponse:
     """GETFILECHECKSUM: read the whole file and return Hadoop's checksum of it."""
-    file = await _readable(call)
+    file = _readable(call, await call.require_inode())
     total = FileChecksum(file.block_size)
     async for packet in call.files.read(call.path, file, 0, file.length):
         total.add(b"".join(packet))

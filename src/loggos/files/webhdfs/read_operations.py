@@ -13,7 +13,7 @@ import msgspec
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
-from loggos.files.limits import LISTING_ENTRIES
+from loggos.files.limits import LISTING_ENTRIES, PIN_IDLE_S_MAX
 from loggos.files.maintenance import trash
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.inodes import Directory, File, Inode, name_prefix, usage
@@ -29,12 +29,23 @@ def _status(call: WebHdfsCall, node: Inode, name: str = "") -> json_objects.Json
     )
 
 
+def _may_read(call: WebHdfsCall, file: File) -> bool:
+    try:
+        checks.check_access(call.by, file, call.path, checks.READ)
+    except FilesError:
+        return False
+    return True
+
+
 async def file_status(call: WebHdfsCall) -> HttpResponse:
     """GETFILESTATUS: return the status of a file or directory."""
     node = await call.require_inode()
     fields = _status(call, node)
     if isinstance(node, File) and call.flag("truncations"):  # lets a reader tell an append from a truncate and append
         fields["truncations"] = node.truncations
+        seconds = call.number("pin", 0, maximum=PIN_IDLE_S_MAX)
+        if seconds and _may_read(call, node):
+            call.files.pins.pin(call.by.user, call.path, node, seconds)
     return json({"FileStatus": fields})
 
 
