@@ -21,6 +21,17 @@ class ListingFilter(NamedTuple):
     is_allowlist: bool
 
 
+class MissingRight(NamedTuple):
+    """The result of a failed authorization check: a right on `path` that the user lacks.
+
+    `needs` is the text that completes "the user needs ..." in the error message.
+    """
+
+    needs: str
+    path: str
+    operation: str = ""  # for `loggos grant --op`, or "" if no grant would help
+
+
 def _names_of(path: str) -> tuple[str, ...]:
     """Return the path and, if it is inside a snapshot, also the path without `.snapshot/NAME`."""
     if paths.SNAPSHOTS not in path or paths.SNAPSHOTS not in (parts := paths.split(path)):
@@ -96,6 +107,23 @@ class PathGrants:
         if any(grant.is_deny and grant.applies_to(Operation.DESCRIBE) for grant in covering):
             return False
         return any(not grant.is_deny for grant in covering) or any(not grant.is_deny for grant in self._below(path))
+
+    def missing(self, operation: Operation, path: str) -> Iterator[MissingRight]:
+        """Yield a missing right unless the operation is allowed on the path."""
+        if not self.allows(operation, path):
+            yield MissingRight(f"the right {operation.name} on {path}", path, operation.name)
+
+    def missing_to_see(self, path: str) -> Iterator[MissingRight]:
+        """Yield a missing right unless the user may see the path.
+
+        Clients ask for the status before they read or write, so a grant of DESCRIBE alone would only lead to the next denial.
+        """
+        if self.may_see(path):
+            return
+        if self.denies(Operation.DESCRIBE, path):
+            yield MissingRight(f"the right DESCRIBE on {path}", path, "describe")
+        else:
+            yield MissingRight(f"the right to read or write {path} (`--op read` or `--op write`)", path, "read,write")
 
     def escaped_deny(self, source: str, target: str) -> Grant | None:
         """Return a deny grant that would stop applying to some file if `source` were renamed to `target`, or None."""

@@ -96,6 +96,12 @@ class FileService:
         if not await self._barriers.next():
             raise _no_quorum()
 
+    async def check_task(self, task: int) -> None:
+        """Raise FilesError if a task of the fleet has ended, so that its writes are fenced."""
+        if -task not in self.machine.bound_locks:
+            await self.read_barrier()  # the task may just have been admitted
+            self.machine.check_lock(-task)
+
     async def bind_lock(self, lock: bytes, token: int) -> None:
         """Allow writes that are conditional on the ZooKeeper lock at the path `lock` being held with this fencing token.
 

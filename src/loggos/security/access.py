@@ -68,6 +68,10 @@ class NodeSecrets(Protocol):
         """
         ...
 
+    def sealing_keys(self) -> Sequence[bytes]:
+        """Return the keys that decrypt stored secrets. The first one encrypts."""
+        ...
+
     def is_enforced(self) -> bool:
         """Return whether this node has durably recorded that it requires TLS and authentication on every connection."""
         ...
@@ -279,7 +283,7 @@ class AccessControl:
         """Return the rights of the user `name` at the address `host`, or None if it or its secret `credential` was removed."""
         if not name:
             return self.anonymous
-        login = self.users.task_logins.table.get(-credential)
+        login = self.users.task_login(credential)
         if login is not None and not login.submitter and not self.is_enforced:  # it keeps the rights of its anonymous submitter
             return Principal(name, login.roles, (), credential, is_unrestricted=True)
         if name == NODE_USER:

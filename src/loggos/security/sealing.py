@@ -1,4 +1,4 @@
-"""Encrypts the fleet's secrets for the log, with AES-256-GCM. The secret's name is authenticated, so values cannot be swapped.
+"""Encrypts secrets and access keys for the log, with AES-256-GCM. A secret's name is authenticated, so values cannot be swapped.
 
 A sealed value is a format byte, the first bytes of the key's SHA-256, a random nonce, and the ciphertext with its tag. A node
 without security has no key, and uses `PUBLIC_KEY`: that keeps values out of casual sight, and protects nothing.

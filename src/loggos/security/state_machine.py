@@ -1,6 +1,6 @@
 """The replicated state machine that stores users, their credentials, roles and ACLs, and whether authentication is required.
 
-Log commands carry only hashes of secrets, so no secret reaches the log (safety rule 38). Roles are not created separately: a role
+Log commands carry secrets only hashed or, for access keys, encrypted (safety rule 38). Roles are not created separately: a role
 exists as soon as a user or an ACL entry names it.
 """
 
@@ -15,6 +15,7 @@ from loggos.base.events import Event, TaskAdmitted, TaskEnded, UserRemoved
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandRejectedError, TableStateMachine
 from loggos.base.table import Record, Table
+from loggos.security.access_keys import AccessKeys
 from loggos.security.credentials import Credential, ScramVerifier
 from loggos.security.grants import (
     ADMIN_ROLE,
@@ -28,7 +29,7 @@ from loggos.security.grants import (
     user_subject,
 )
 from loggos.security.join_tokens import JoinTokens
-from loggos.security.task_logins import WORKLOAD_SUFFIX, TaskLogin, TaskLogins
+from loggos.security.task_logins import WORKLOAD_SUFFIX, TaskLogin, TaskLogins, lent_bucket_grants
 
 USERS: Final = 5  # the state machine's id
 NODE_USER: Final = "loggos-node"  # a built-in administrator, whose secret is derived from a node's secrets directory
@@ -138,8 +139,9 @@ class UsersStateMachine(TableStateMachine):
         self._by_admin = self.users.group(lambda user: ADMIN_ROLE in user.roles)
         self.join_tokens = JoinTokens()
         self.task_logins = TaskLogins()
+        self.access_keys = AccessKeys(self.task_logins, self._require)
         super().__init__(
-            (self.users, self.grants, self.switches, self.join_tokens.table, self.task_logins.table),
+            (self.users, self.grants, self.switches, self.join_tokens.table, self.task_logins.table, self.access_keys.table),
             {
                 AddUser: self._add_user,
                 RemoveUser: self._remove_user,
@@ -150,6 +152,7 @@ class UsersStateMachine(TableStateMachine):
                 AlterScram: self._alter_scram,
                 Enforce: self._enforce,
                 **self.join_tokens.handlers,
+                **self.access_keys.handlers,
             },
         )
 
@@ -163,13 +166,18 @@ class UsersStateMachine(TableStateMachine):
 
         `credential` is the id of the secret with which it signed in. Return None if the user or that secret has been removed.
         """
-        if credential < 0:
-            login = self.task_logins.table.get(-credential)
-            return self._task_principal(login, host) if login is not None else None
+        if (login := self.task_login(credential)) is not None:
+            return self._task_principal(login, credential, host)
         user = self.users.get(name)
-        if user is None or not any(each.id == credential for each in user.credentials):
+        key = self.access_keys.with_credential(credential)
+        if user is None or not ((key and key.user == name) or any(each.id == credential for each in user.credentials)):
             return None
         return self._principal_of(user, credential, host)
+
+    def task_login(self, credential: int) -> TaskLogin | None:
+        """Return the login of the task whose password or access key has this id, or None."""
+        key = self.access_keys.with_credential(credential)
+        return key.login if key is not None else self.task_logins.table.get(-credential)
 
     def has_user(self, name: str) -> bool:
         """Return whether `name` is that of a user, or of a workload that has a live task."""
@@ -179,19 +187,24 @@ class UsersStateMachine(TableStateMachine):
         """Add the login of a fleet's task that is admitted, or remove that of one that has ended."""
         if isinstance(event, TaskAdmitted) and not event.user.endswith(WORKLOAD_SUFFIX) and event.user not in self.users:
             return False  # the task needs the rights of its submitter, and that user was removed
+        if isinstance(event, TaskEnded):
+            self.access_keys.end_task(event.task, stamps.wall_ms)
         return self.task_logins.handle_event(event)
 
-    def _task_principal(self, login: TaskLogin, host: str) -> Principal:
-        """Return a task's rights: those of its roles, and on the fleet at most those that its submitter has at present."""
+    def _task_principal(self, login: TaskLogin, credential: int, host: str) -> Principal:
+        """Return a task's rights: those of its roles, and on the fleet and its bucket those that its submitter has at present."""
         submitter = User(NODE_USER, (ADMIN_ROLE,)) if login.submitter == NODE_USER else self.users.get(login.submitter)
         if submitter is not None and submitter.name == login.user:
-            return self._principal_of(submitter, -login.task, host)
-        own = self._principal_of(User(login.user, login.roles), -login.task, host)
-        if not login.may_submit or submitter is None or own.is_unrestricted:
+            return self._principal_of(submitter, credential, host)
+        own = self._principal_of(User(login.user, login.roles), credential, host)
+        if not (login.may_submit or login.bucket) or submitter is None or own.is_unrestricted:
             return own
         lender = self._principal_of(submitter, 0, host)
-        everything = Grant(user_subject(login.user), ResourceType.FLEET, WILDCARD, Operation.ALL)
-        lent = [everything] if lender.is_unrestricted else [each for each in lender.grants if each.resource is ResourceType.FLEET]
+        lent = lent_bucket_grants(lender, login.bucket) if login.bucket else []
+        if login.may_submit and lender.is_unrestricted:
+            lent.append(Grant(user_subject(login.user), ResourceType.FLEET, WILDCARD, Operation.ALL))
+        elif login.may_submit:
+            lent += [each for each in lender.grants if each.resource is ResourceType.FLEET]
         return Principal(own.name, own.roles, (*own.grants, *lent), own.credential)
 
     def _principal_of(self, user: User, credential: int, host: str) -> Principal:
@@ -224,6 +237,7 @@ class UsersStateMachine(TableStateMachine):
         self._check_not_last_admin(self._require(command.name))
         self.users.drop(command.name)
         self.task_logins.forget_submitter(command.name)
+        self.access_keys.forget_user(command.name)
         self.emit(UserRemoved(command.name))
         for grant in self._by_subject.of(user_subject(command.name)):
             self.grants.drop(grant)

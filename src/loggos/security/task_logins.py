@@ -13,10 +13,12 @@ from msgspec.structs import replace
 
 from loggos.base.events import Event, TaskAdmitted, TaskEnded
 from loggos.base.table import Record, Table
+from loggos.security.grants import Grant, Operation, Principal, ResourceType, user_subject
 
 WORKLOAD_SUFFIX: Final = "$"
 # An agent that restarts while it launches a task makes another password, and cannot know which one the runner will have.
 VERIFIERS_PER_TASK_MAX: Final = 4
+_BUCKET_OPERATIONS: Final = (Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE, Operation.DESCRIBE)
 
 
 class TaskLogin(Record, frozen=True):
@@ -28,6 +30,20 @@ class TaskLogin(Record, frozen=True):
     roles: tuple[str, ...] = ()
     submitter: str = ""
     may_submit: bool = False
+    bucket: str = ""  # on which it has its submitter's rights
+
+
+def lent_bucket_grants(lender: Principal, bucket: str) -> list[Grant]:
+    """Return the part of a user's grants, allowing and denying, that concerns the objects of a bucket."""
+    root = f"/{bucket}"
+    whole = Grant(user_subject(lender.name), ResourceType.FILE, root, Operation.ALL, is_prefix=True)
+    lent = []
+    for grant in (whole,) if lender.is_unrestricted else lender.grants:
+        is_inside = whole.covers(grant.resource, grant.name)
+        if is_inside or grant.covers(ResourceType.FILE, root):
+            name = grant.name if is_inside else root
+            lent += [replace(grant, name=name, operation=each) for each in _BUCKET_OPERATIONS if grant.applies_to(each)]
+    return lent
 
 
 class TaskLogins:
@@ -54,14 +70,15 @@ class TaskLogins:
             if login.user == name:
                 self.table.drop(login.task)
             else:
-                self.table.put(replace(login, may_submit=False))
+                self.table.put(replace(login, may_submit=False, bucket=""))
 
     def handle_event(self, event: Event) -> bool:
         """Add or remove a task's login, and return whether the table has changed."""
         if isinstance(event, TaskAdmitted) and event.verifier:
-            earlier = self.table[event.task].verifiers if event.task in self.table else ()
-            verifiers = tuple(dict.fromkeys((*earlier, event.verifier)))[-VERIFIERS_PER_TASK_MAX:]
-            self.table.put(TaskLogin(event.task, event.user, verifiers, event.roles, event.submitter, event.may_submit))
+            earlier = self.table.get(event.task) or TaskLogin(event.task, event.user, ())
+            verifiers = tuple(dict.fromkeys((*earlier.verifiers, event.verifier)))[-VERIFIERS_PER_TASK_MAX:]
+            login = TaskLogin(event.task, event.user, verifiers, event.roles, event.submitter, event.may_submit, earlier.bucket)
+            self.table.put(login)
             return True
         if isinstance(event, TaskEnded) and event.task in self.table:
             self.table.drop(event.task)

@@ -11,15 +11,14 @@ from loggos.files.commands import MakeDirectories
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.namespace import checks, paths
-from loggos.files.path_grants import PathGrants
+from loggos.files.path_grants import MissingRight, PathGrants
 from loggos.files.service import FileService
+from loggos.files.sessions import Session
 from loggos.files.webhdfs.authentication import Authenticator
-from loggos.files.webhdfs.call import Session, WebHdfsCall, unknown_operation
-from loggos.files.webhdfs.rights import RIGHTS, MissingRight, administrator
-from loggos.files.webhdfs.sign_in import Sessions
-from loggos.security.denials import ask_for_grant
-from loggos.security.grants import Operation, ResourceType
-from loggos.security.lock_rights import may_use_lock
+from loggos.files.webhdfs.call import WebHdfsCall, unknown_operation
+from loggos.files.webhdfs.rights import RIGHTS, administrator
+from loggos.files.webhdfs.sign_in import WebHdfsSessions
+from loggos.security.grants import Operation
 
 _AUDITED_PARAMETERS: Final = ("node", "mode", "namespacequota", "storagespacequota")
 
@@ -33,7 +32,7 @@ class Authorizer:
     def __init__(self, files: FileService, simple: Authenticator) -> None:
         self._access = files.context.access
         self._simple = simple
-        self.sessions = Sessions(files.context)
+        self.sessions = WebHdfsSessions(files.context)
 
     async def serve(self, call: WebHdfsCall, dispatch: Callable[[WebHdfsCall], Awaitable[HttpResponse]]) -> HttpResponse:
         """Authenticate and authorize the WebHDFS request `call`, and return the response that `dispatch(call)` produces.
@@ -43,13 +42,11 @@ class Authorizer:
         session = call.session = await self.sessions.authenticate(call)
         if call.op not in RIGHTS:
             raise unknown_operation(call)
-        if self._missing_right(call, session) or not self._may_fence(call, session):
-            # The grant may just have been made on another node.
-            session.is_catching_up = True
-            await self._access.catch_up()
-            session.is_catching_up = False
+        if self._missing_right(call, session) or not session.may_fence(call.text("lock")):
+            await self.sessions.catch_up(session)
             session = call.session = await self.sessions.authenticate(call)
-            self._check_rights(call, session)
+            if reason := self.sessions.denial(session, call.op, self._missing_right(call, session), call.text("lock")):
+                raise FilesError(ErrorKind.ACCESS_DENIED, reason)
         if session.caller is None:
             call.by = self._simple.authenticate(session.client.host, call.text("user.name"), call.text("doas"))
             return await dispatch(call)
@@ -70,25 +67,6 @@ class Authorizer:
 
     def _missing_right(self, call: WebHdfsCall, session: Session) -> MissingRight | None:
         return next(RIGHTS[call.op](call, session.grants), None) if session.grants is not None else None
-
-    def _may_fence(self, call: WebHdfsCall, session: Session) -> bool:
-        lock = call.text("lock")
-        return not lock or session.principal.allows(Operation.CREATE, ResourceType.ZNODE, lock)
-
-    def _check_rights(self, call: WebHdfsCall, session: Session) -> None:
-        principal = session.principal
-        lock = call.text("lock")
-        if missing := self._missing_right(call, session):
-            self._access.record_denial(principal, call.op.lower(), missing.path, session.client)
-            needs = missing.needs
-            advice = ask_for_grant(principal.name, "files", missing.path, missing.operation) if missing.operation else ""
-        elif lock and not may_use_lock(self._access, principal, lock.encode(), session.client):
-            needs = f"the right CREATE on the lock's znode {lock}"
-            advice = ask_for_grant(principal.name, "coordination", lock)
-        else:
-            return
-        reason = f"Permission denied: user={principal.name} needs {needs}: {advice or 'ask an administrator'}"
-        raise FilesError(ErrorKind.ACCESS_DENIED, reason)
 
 
 async def make_shared_ancestors(call: WebHdfsCall) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, TypeVar
 from urllib.parse import unquote_to_bytes
@@ -23,8 +22,7 @@ from loggos.files.namespace import paths
 from loggos.files.namespace.inodes import Inode
 from loggos.files.path_grants import PathGrants
 from loggos.files.service import FileService
-from loggos.security.access import Client, TrackedConnection
-from loggos.security.grants import Principal
+from loggos.files.sessions import Session
 
 PREFIX: Final = "/webhdfs/v1"
 SECOND_STEP: Final = "namenoderpcaddress"  # This parameter marks a request that was redirected.
@@ -45,24 +43,6 @@ _STATUSES: Final = {
 _CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Loggos", charset="UTF-8"\r\n'
 
 Default = TypeVar("Default")
-
-
-@dataclass(eq=False, slots=True)
-class Session:
-    """The result of checking the credentials of a connection's latest request, which later requests with the same ones reuse.
-
-    `caller` is None for an anonymous client, and `grants` is None for a client that needs none. The credentials are checked again
-    from `valid_until_ms` on. While `is_catching_up`, the connection serves nothing, so a change of rights need not close it.
-    """
-
-    client: Client
-    principal: Principal
-    caller: Caller | None
-    grants: PathGrants | None
-    credentials: bytes = field(repr=False)
-    valid_until_ms: int
-    is_catching_up: bool = False
-    tracked: TrackedConnection | None = None
 
 
 def json(value: object, status: int = 200) -> HttpResponse:

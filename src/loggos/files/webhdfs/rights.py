@@ -8,9 +8,9 @@ the path turns out to be a file.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
-from loggos.files.path_grants import PathGrants
+from loggos.files.path_grants import MissingRight, PathGrants
 from loggos.files.webhdfs import write_operations
 from loggos.files.webhdfs.call import WebHdfsCall
 from loggos.security.grants import ADMIN_ROLE, Operation
@@ -19,23 +19,7 @@ READ, WRITE, CREATE, DELETE = Operation.READ, Operation.WRITE, Operation.CREATE,
 ALTER, DESCRIBE = Operation.ALTER, Operation.DESCRIBE
 
 
-class MissingRight(NamedTuple):
-    """The result of a failed authorization check: a right on `path` that the user lacks.
-
-    `needs` is the text that completes "the user needs ..." in the error message.
-    """
-
-    needs: str
-    path: str
-    operation: str = ""  # for `loggos grant --op`, or "" if no grant would help
-
-
 Rule = Callable[[WebHdfsCall, PathGrants], Iterator[MissingRight]]  # yields what is missing; may raise for an invalid parameter
-
-
-def _path(grants: PathGrants, operation: Operation, path: str) -> Iterator[MissingRight]:
-    if not grants.allows(operation, path):
-        yield MissingRight(f"the right {operation.name} on {path}", path, operation.name)
 
 
 def _tree(grants: PathGrants, operation: Operation, path: str) -> Iterator[MissingRight]:
@@ -44,7 +28,7 @@ def _tree(grants: PathGrants, operation: Operation, path: str) -> Iterator[Missi
 
 
 def _on_path(operation: Operation) -> Rule:
-    return lambda call, grants: _path(grants, operation, call.path)
+    return lambda call, grants: grants.missing(operation, call.path)
 
 
 def _on_tree(operation: Operation) -> Rule:
@@ -62,38 +46,29 @@ def administrator(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRigh
 
 
 def _see(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    """Yield a missing right unless the user has some grant on the path or below it, and DESCRIBE is not denied.
-
-    Clients ask for the status before they read or write, so a grant of DESCRIBE alone would only lead to the next denial.
-    """
-    if grants.may_see(call.path):
-        return
-    if grants.denies(DESCRIBE, call.path):
-        yield MissingRight(f"the right DESCRIBE on {call.path}", call.path, "describe")
-    else:
-        yield MissingRight(f"the right to read or write {call.path} (`--op read` or `--op write`)", call.path, "read,write")
+    return grants.missing_to_see(call.path)
 
 
 def _check_access(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     yield from _see(call, grants)
     for letter, operation in (("r", READ), ("w", WRITE)):
         if letter in call.text("fsaction"):
-            yield from _path(grants, operation, call.path)
+            yield from grants.missing(operation, call.path)
 
 
 def _make_directories(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     if not grants.leads_to(CREATE, call.path):
-        yield from _path(grants, CREATE, call.path)
+        yield from grants.missing(CREATE, call.path)
 
 
 def _create(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    yield from _path(grants, CREATE, call.path)
+    yield from grants.missing(CREATE, call.path)
     if call.flag("overwrite") or "OVERWRITE" in call.text("createflag").upper():
-        yield from _path(grants, WRITE, call.path)
+        yield from grants.missing(WRITE, call.path)
 
 
 def _delete(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    return (_tree if call.flag("recursive") else _path)(grants, DELETE, call.path)
+    return _tree(grants, DELETE, call.path) if call.flag("recursive") else grants.missing(DELETE, call.path)
 
 
 def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
@@ -106,7 +81,7 @@ def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     yield from _tree(grants, DELETE, call.path)
     yield from _tree(grants, CREATE, target)
     if "OVERWRITE" in write_operations.rename_options(call):
-        yield from _path(grants, WRITE, target)
+        yield from grants.missing(WRITE, target)
     if grants.allows_part_of_tree(READ, target):
         yield from _tree(grants, READ, call.path)
     if deny := grants.escaped_deny(call.path, target):
@@ -114,12 +89,12 @@ def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
 
 
 def _concat(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
-    yield from _path(grants, WRITE, call.path)
+    yield from grants.missing(WRITE, call.path)
     is_readable = grants.allows(READ, call.path)
     for source in write_operations.concat_sources(call):
-        yield from _path(grants, DELETE, source)
+        yield from grants.missing(DELETE, source)
         if is_readable:
-            yield from _path(grants, READ, source)
+            yield from grants.missing(READ, source)
 
 
 _OPERATIONS_BY_RULE: Final[tuple[tuple[Rule, str], ...]] = (

@@ -200,9 +200,8 @@ class WebHdfsServer:
     async def _fence_by_task(self, call: WebHdfsCall) -> None:
         """Make the request's changes depend on the fleet's task that the client has signed in as, or else names."""
         token = call.by.token or -call.number("task", 0, 1)
-        if token not in self._files.machine.bound_locks:
-            await self._files.read_barrier()  # the task may just have been admitted
-            self._files.machine.check_lock(token)
+        if token:
+            await self._files.check_task(-token)
         call.by = replace(call.by, token=token)
 
     async def _fence(self, call: WebHdfsCall) -> None:

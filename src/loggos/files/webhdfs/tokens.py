@@ -12,7 +12,8 @@ from typing import Final
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.limits import NAME_BYTES_MAX
-from loggos.files.webhdfs.call import Operations, Session, WebHdfsCall, invalid_parameter, json
+from loggos.files.sessions import Session
+from loggos.files.webhdfs.call import Operations, WebHdfsCall, invalid_parameter, json
 from loggos.security.access import AccessControl
 from loggos.security.delegation_tokens import KEY_PURPOSE, LIFETIME_S, LIFETIME_S_MAX, DelegationToken, parse_token
 from loggos.security.grants import Principal

@@ -85,13 +85,13 @@ class Agent(BaseLogListener):
         own = self.config.seen_locally(self.config.client_address)
         return [address for address in dict.fromkeys([own, *published]) if address]
 
-    async def propose(self, command: Command) -> Outcome | None:
-        """Propose a command to the fleet, and return its outcome, or None if that is unknown or there is no leader."""
+    async def propose(self, command: Command, machine: int = FLEET) -> Outcome | None:
+        """Propose a command to a state machine, and return its outcome, or None if that is unknown or there is no leader."""
         if self.log.leader == NO_NODE:
             return None
         done: asyncio.Future[Outcome | None] = self.env.loop.create_future()
         try:
-            self._remote_log.propose(FLEET, command.encoded(), done.set_result)
+            self._remote_log.propose(machine, command.encoded(), done.set_result)
         except (OverloadedError, NotReadyError):
             return None
         await asyncio.wait([done], timeout=OUTCOME_TIMEOUT_S)

@@ -11,14 +11,18 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from loggos.base.errors import ConfigError
+from loggos.base.state_machine import Command
 from loggos.base.task_identity import PROFILE_FILE, SUBMIT_TOKEN_FILE
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.commands import Admit
+from loggos.fleet.commands import FLEET, Admit
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.table_rows import Task
 from loggos.fleet.workloads import WorkloadSpec
+from loggos.security import access_keys
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
+from loggos.security.state_machine import USERS
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -56,13 +60,33 @@ class TaskCredentials:
         consoles = (context.config.seen_locally(context.config.admin_address),) if context.config.admin_address else ()
         return Profile(tuple(context.client_addresses()), consoles, login.user, password, self._trusted_cas()).to_toml().encode()
 
+    async def issue_access_key(self, task: Task, spec: WorkloadSpec, bucket: str) -> tuple[str, str]:
+        """Let an admitted task use a bucket, and return the id and the secret of its access key. Raises LaunchError."""
+        access = self._context.access
+        if access.secrets is None:
+            return f"{spec.acts_as}{access_keys.TASK_SEPARATOR}{task.id}", access_keys.UNCHECKED_SECRET
+        random_bytes = self._context.env.entropy.token
+        key_id, secret = access_keys.generate_key(random_bytes)
+        sealed = access_keys.seal_secret(key_id, secret, access.secrets.sealing_keys(), random_bytes)
+        await self._propose(access_keys.AddTaskKey(key_id, sealed, task.id, bucket), USERS)
+        key = access.users.access_keys.of_task(task.id)  # that of the first attempt, if this step runs again
+        if key is None:
+            raise LaunchError("the user who submitted it has been removed: submit it again as another user")
+        try:
+            return key.id, key.secret(access.secrets.sealing_keys())
+        except ConfigError:
+            raise LaunchError("this node cannot decrypt the task's access key: check its secrets directory") from None
+
     async def _issue_password(self, task: Task) -> str:
         password = format_secret(self._context.env.entropy.token(SECRET_BYTES))
         await self._commit(task, hash_secret(password.encode()))
         return password
 
     async def _commit(self, task: Task, verifier: bytes) -> None:
-        outcome = await self._context.propose(Admit(self._context.config.id, self._context.epoch, task.id, verifier))
+        await self._propose(Admit(self._context.config.id, self._context.epoch, task.id, verifier), FLEET)
+
+    async def _propose(self, command: Command, machine: int) -> None:
+        outcome = await self._context.propose(command, machine)
         if outcome is None or not outcome.is_done:
             reason = outcome.reason if outcome is not None else "the cluster has no leader"
             raise LaunchError(f"cannot give the task its credentials: {reason}", is_passing=True)

@@ -51,6 +51,9 @@ class SimulatedSecrets:
     def keys(self, purpose: str) -> Sequence[bytes]:
         return [purpose.encode()]
 
+    def sealing_keys(self) -> Sequence[bytes]:
+        return [bytes(32)]
+
     def is_enforced(self) -> bool:
         return self._is_enforced
 
