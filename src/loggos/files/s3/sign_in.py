@@ -59,6 +59,11 @@ class Requester:
         """The grants that restrict the user, or None if none do."""
         return self._session.grants
 
+    @property
+    def is_verified(self) -> bool:
+        """Whether a secret has signed the request, as opposed to a name that was only claimed."""
+        return self._session.caller is not None
+
     async def require(self, action: str, path: str, *operations: Operation) -> None:
         """Raise S3Error unless the user has these rights on the path. `action` names the request in the audit log."""
         await self._check(action, lambda grants: (right for each in operations for right in grants.missing(each, path)))

@@ -116,7 +116,8 @@ def parse_request(method: str, target: str, headers: Mapping[str, str], now_s: f
         return _parse_v2_url(method, path, query, parameters, headers, now_s)
     if not headers.get("authorization"):
         raise access_denied("The request is not signed: `loggos client-config boto3` prints the settings for S3")
-    return _parse_v4_header(method, path, query, headers, now_s)
+    signature = _parse_v4_header(method, path, query, headers, now_s)
+    return signature._replace(fields={**parameters, **headers}) if parameters else signature
 
 
 def parse_form(fields: Mapping[str, str]) -> Signature:
