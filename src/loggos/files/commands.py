@@ -17,6 +17,7 @@ import msgspec
 
 from loggos.base.state_machine import Command
 from loggos.files.blocks.table_rows import AdminState
+from loggos.files.namespace.object_metadata import Headers, ObjectMetadata
 
 
 class ChangeOrigin(NamedTuple):
@@ -238,6 +239,98 @@ class DropSnapshot(UserChange, frozen=True, tag=33):
     """A log command that deletes a snapshot of a directory."""
 
     name: str
+
+
+# --- changes that S3 clients request. The `path` of a directory marker ends with a slash. ---------------------------------------
+
+OBJECTS_LEVEL: Final = 6  # the feature level of these changes
+
+
+class Condition(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """What must be true of an object for a change to apply. `if_match` is its ETag, or "*" for any object that exists."""
+
+    if_match: str = ""
+    if_absent: bool = False
+    size: int | None = None
+    modified_s: int | None = None
+
+
+class CopySource(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A byte range of one version of a file. Its extents are looked up when the copy is applied, since compaction moves them."""
+
+    path: str
+    version: str
+    start: int
+    end: int
+
+
+class CreateBucket(UserChange, frozen=True, tag=60):
+    """A log command that creates a top-level directory, which must not exist."""
+
+
+class DeleteBucket(UserChange, frozen=True, tag=61):
+    """A log command that deletes an empty top-level directory."""
+
+
+class SetCors(UserChange, frozen=True, tag=62):
+    """A log command that stores a bucket's CORS rules, or removes them if `rules` is empty."""
+
+    rules: bytes
+
+
+class PutObject(UserChange, frozen=True, tag=63):
+    """A log command that creates or replaces an object, from the extents `content` or from `source`."""
+
+    creation: CreateOptions
+    condition: Condition
+    metadata: ObjectMetadata
+    content: bytes
+    source: CopySource | None = None
+
+
+class DeleteObject(UserChange, frozen=True, tag=64):
+    """A log command that deletes an object, and the implicit directories that this leaves empty."""
+
+    condition: Condition
+
+
+class BeginMultipart(UserChange, frozen=True, tag=65):
+    """A log command that starts a multipart upload. Its result is the upload's number."""
+
+    headers: Headers
+    algorithm: str
+    checksum_type: str
+
+
+class PutPart(UserChange, frozen=True, tag=66):
+    """A log command that creates or replaces a part of a multipart upload, from the extents `content` or from `source`."""
+
+    upload: str
+    number: int
+    creation: CreateOptions
+    metadata: ObjectMetadata
+    content: bytes
+    source: CopySource | None = None
+
+
+class CompleteMultipart(UserChange, frozen=True, tag=67):
+    """A log command that joins the parts `numbers` into an object, and ends their upload.
+
+    The ETag in `metadata` is a hash of the parts' ETags, so it shows whether they are still the parts that the client named.
+    """
+
+    upload: str
+    numbers: tuple[int, ...]
+    creation: CreateOptions
+    condition: Condition
+    metadata: ObjectMetadata
+
+
+class AbortMultipart(UserChange, frozen=True, tag=68):
+    """A log command that discards a multipart upload, unless it has received a part within the last `idle_ms`."""
+
+    upload: str
+    idle_ms: int = 0
 
 
 # --- changes that data processes originate --------------------------------------------------------------------------------------

@@ -236,7 +236,7 @@ class FileEraser:
         for packer in files.packers.values():
             packer.retire()
         leases = self._machine.leases.all
-        own = [lease.id for lease in leases if lease.node == files.node and not lease.file]
+        own = [each.id for each in leases if each.node == files.node and not each.file and each.id not in files.object_leases]
         if has_merged and await poll_until(lambda: not any(lease in leases for lease in own), WAIT_S):
             return []
         return ["it is still writing blocks that may hold deleted bytes"]

@@ -40,6 +40,20 @@ class ErrorKind(Enum):
     NO_XATTR = f"{_HDFS}.XAttrNotFoundException"
     LOCK_LOST = "loggos.LockLostException"
     UNKNOWN = "loggos.OutcomeUnknownException"  # The change may have been applied.
+    # Only operations on objects raise the following, which have the names of S3's error codes.
+    NO_BUCKET = "s3.NoSuchBucket"
+    NO_KEY = "s3.NoSuchKey"
+    NO_UPLOAD = "s3.NoSuchUpload"
+    PRECONDITION = "s3.PreconditionFailed"
+    BUCKET_EXISTS = "s3.BucketAlreadyExists"
+    BUCKET_OWNED = "s3.BucketAlreadyOwnedByYou"
+    BUCKET_NAME = "s3.InvalidBucketName"
+    LONG_KEY = "s3.KeyTooLongError"
+    LARGE_METADATA = "s3.MetadataTooLarge"
+    INVALID_PART = "s3.InvalidPart"
+    PART_ORDER = "s3.InvalidPartOrder"
+    SMALL_PART = "s3.EntityTooSmall"
+    TOO_LARGE = "s3.EntityTooLarge"
 
     @property
     def class_name(self) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 from loggos.base.table import Record, Table
 
 ROOT: Final = 16_385  # HDFS's inode id of the root directory, which some tools rely on
+UPLOADS: Final = ROOT - 1  # the root of a second tree, which no path reaches and which holds the parts of multipart uploads
 
 
 class LastId(Record, frozen=True):

@@ -24,6 +24,18 @@ BLOCKS_LISTED_MAX: Final = 50  # of one file in a response of GETREPLICAS, which
 FSCK_LISTED_MAX: Final = 1_000  # missing blocks listed in one response
 DIFF_ENTRIES_MAX: Final = 1_000_000  # per snapshot diff, which is held in memory to detect renames
 
+# --- objects ---
+KEY_BYTES_MAX: Final = 1_024  # as in S3
+OBJECT_HEADERS_BYTES_MAX: Final = 8 << 10  # stored with one object, in every node's memory
+CORS_BYTES_MAX: Final = 64 << 10  # per bucket, as in S3
+COPY_SOURCES_MAX: Final = 8  # paths that a copy remembers, so that an erasure can report it
+PARTS_MAX: Final = 10_000  # per multipart upload, as in S3
+PART_BYTES_MIN: Final = 5 << 20  # except for the last part, as in S3
+UPLOADS_MAX: Final = 10_000  # unfinished multipart uploads per bucket, because listing them sorts them all
+UPLOAD_IDLE_MS: Final = 7 * 86_400_000  # A multipart upload that gets no part for this long is aborted.
+UPLOAD_EXPIRY_CHECK_S: Final = 3_600
+LISTING_HIDDEN_MAX: Final = 10_000  # After skipping this many entries, a page of an S3 listing ends early.
+
 # --- proposing changes to the log -----------------------------------------------------------------------------------------------
 BATCH_CHANGES_MAX: Final = 64  # per log entry, which takes about 2 ms to apply
 BATCH_CHANGES_BYTES: Final = 256 << 10  # Further changes go into the next entry.

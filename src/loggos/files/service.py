@@ -16,7 +16,7 @@ from loggos.files.change_sender import NO_QUORUM, ChangeSender
 from loggos.files.commands import Caller
 from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX, PIN_S_MAX
+from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX, PART_BYTES_MIN, PIN_S_MAX
 from loggos.files.namespace.inodes import File
 from loggos.files.state_machine import LOCK_HOLDER, lock_lost
 from loggos.files.store.block_format import IoSizes
@@ -41,6 +41,7 @@ class FileService:
 
     SIZES: ClassVar[IoSizes] = IoSizes()
     PIN_LIMIT_S: ClassVar[int] = PIN_S_MAX
+    PART_BYTES_MIN: ClassVar[int] = PART_BYTES_MIN
     BLOCK_STORE: ClassVar[type[BlockStore]] = BlockStore
     PIPELINES: ClassVar[type[PipelineFactory]] = PipelineFactory
     READER: ClassVar[type[BlockReader]] = BlockReader
@@ -62,6 +63,7 @@ class FileService:
         self.pipelines = self.PIPELINES(context, self.sender, self.peers)
         self.reader = self.READER(context, self.sender, self.peers, self.block_store, self.SIZES)
         self.merging_appends: set[int] = set()  # the ids of the files whose appends are being merged
+        self.object_leases: set[int] = set()  # the leases of the S3 uploads in progress
         self.repacking = asyncio.Lock()  # held while files are moved out of blocks
         self.packers: dict[int, SmallFilePacker] = {}
         self.under_replicated: dict[int, int] = {}  # the block reconciler maintains these two

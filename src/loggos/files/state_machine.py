@@ -44,6 +44,8 @@ from loggos.files.namespace.directory_ops import DirectoryOps
 from loggos.files.namespace.file_ops import FileOps, batching_key
 from loggos.files.namespace.inodes import SUPERGROUP, Directory
 from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.multipart_ops import MultipartOps
+from loggos.files.namespace.object_ops import ObjectOps
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 
@@ -101,6 +103,8 @@ class FilesStateMachine(TableStateMachine):
     TREE: ClassVar[type[InodeTree]] = InodeTree
     LEASES: ClassVar[type[LeaseManager]] = LeaseManager
     CONTENTS: ClassVar[type[FileOps]] = FileOps
+    OBJECTS: ClassVar[type[ObjectOps]] = ObjectOps
+    MULTIPART: ClassVar[type[MultipartOps]] = MultipartOps
 
     def __init__(self) -> None:
         self.receipts: Table[int, BatchReceipt] = Table(BatchReceipt, lambda receipt: receipt.node)
@@ -112,6 +116,8 @@ class FilesStateMachine(TableStateMachine):
         self.snapshots = snapshots = SnapshotManager(tree)
         self.names = names = DirectoryOps(ids, tree, leases, snapshots)
         self.contents = self.CONTENTS(ids, blocks, tree, leases, names)
+        self.objects = self.OBJECTS(blocks, tree, leases, snapshots, names, self.contents)
+        self.multipart = self.MULTIPART(ids, tree, self.objects)
         self._change_handlers: ChangeHandlers = {JoinStore: self._join}
         for handlers in (
             blocks.handlers,
@@ -119,6 +125,8 @@ class FilesStateMachine(TableStateMachine):
             snapshots.handlers,
             names.handlers,
             self.contents.handlers,
+            self.objects.handlers,
+            self.multipart.handlers,
             AttributeOps(tree).handlers,
         ):
             self._change_handlers.update(handlers)

@@ -8,7 +8,7 @@ from loggos.base.events import RegistrationLive
 from loggos.base.ids import Stamps
 from loggos.files.blocks import extents
 from loggos.files.commands import AllocateBlock, Caller, ChangeBatch, CommitBlock, CreateOptions, JoinStore
-from loggos.files.ids import ROOT
+from loggos.files.ids import ROOT, UPLOADS
 from loggos.files.namespace.inodes import File, QuotaUsage, prefix_of, usage
 from loggos.files.namespace.tree import InodeTree
 from loggos.files.state_machine import REGISTRATION, FilesStateMachine
@@ -48,6 +48,7 @@ class Joined(FilesStateMachine):
     def check(self):
         tree, uses = self.tree, Counter()
         referred = Counter([ROOT, *tree.deleted.keys(), *[each.key for each in self.snapshots.all]])
+        referred.update({UPLOADS} & set(tree.directories.keys()))
         for folder in tree.directories:
             referred.update(folder.leaves)
             entries = [each for key in folder.leaves for each in tree.leaves[key].entries]

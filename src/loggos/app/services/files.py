@@ -87,7 +87,7 @@ class FilesNodeService(DataService):
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open the block store, start its maintenance, and return the addresses for WebHDFS and for block transfers."""
         from loggos.files.erasure import FileEraser
-        from loggos.files.maintenance import compaction, scrubber, trash
+        from loggos.files.maintenance import compaction, scrubber, trash, upload_expiry
         from loggos.files.metrics import METRICS, FilesMetrics
         from loggos.files.webhdfs.router import WebHdfsServer
 
@@ -110,6 +110,7 @@ class FilesNodeService(DataService):
             scrubber.scrub(files),
             compaction.repack(files),
             trash.run_emptier(files),
+            upload_expiry.run(files),
         )
         for work in (*maintenance, listener.close_idle_connections()):
             context.env.spawner.spawn(work, "files")

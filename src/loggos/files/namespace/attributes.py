@@ -106,7 +106,7 @@ class AttributeOps:
         if change.name not in xattrs and not change.may_create:
             raise FilesError(ErrorKind.IO, f"XAttr: {short} does not exist. The CREATE flag must be specified.")
         xattrs[change.name] = change.value
-        if len(xattrs) > XATTRS_MAX:
+        if sum([not name.startswith("system.") for name in xattrs]) > XATTRS_MAX:
             raise FilesError(ErrorKind.IO, f"Cannot add additional XAttr to inode, would exceed limit of {XATTRS_MAX}")
         self._tree.update(resolved, xattrs=tuple(xattrs.items()))
         return 0

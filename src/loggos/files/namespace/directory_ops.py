@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 from loggos.files.commands import Caller, ChangeHandlers, ChangeOrigin, Delete, MakeDirectories, Rename, RenameMode
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.ids import IdAllocator
+from loggos.files.ids import UPLOADS, IdAllocator
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.inodes import STICKY, Directory, Inode, usage
 from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.object_metadata import IMPLICIT, with_xattr, xattr
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
@@ -31,6 +32,8 @@ class DirectoryOps:
         """Create a directory and its missing parents, unless it exists."""
         resolved = checks.resolve_for_write(self._tree, change.by, change.path)
         if isinstance(resolved.node, Directory):
+            if xattr(resolved.node, IMPLICIT):  # This client relies on the directory, so an S3 delete must not prune it.
+                self._tree.update(resolved, xattrs=with_xattr(resolved.node, IMPLICIT, b""))
             return 1
         if resolved.node is not None:
             raise FilesError(ErrorKind.EXISTS, f"Path is not a directory: {change.path}")
@@ -93,8 +96,17 @@ class DirectoryOps:
     def _path_changed(self, node: Inode, old: str, new: str | None) -> None:
         if isinstance(node, Directory):
             self._snapshots.path_changed(old, new)
+            self._abort_multipart_uploads(old)
         if isinstance(node, Directory) or self._leases.lease_on(node) is not None:
             self._leases.path_changed(old, new)
+
+    def _abort_multipart_uploads(self, path: str) -> None:
+        """If the directory that has left `path` was a bucket, discard its unfinished uploads (see multipart_ops.py)."""
+        if UPLOADS in self._tree.directories and paths.parent(path) == "/":
+            uploads = self._tree.resolve(paths.split(path), UPLOADS)
+            if uploads.node is not None:
+                self._tree.put(uploads, None)
+                self._tree.release(uploads.node)
 
     def rename(self, change: Rename, origin: ChangeOrigin) -> int:
         """Rename a file or directory atomically. Write leases and snapshottable directories below it move with it.

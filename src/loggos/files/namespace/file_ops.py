@@ -30,8 +30,9 @@ from loggos.files.ids import IdAllocator
 from loggos.files.limits import CHILDREN_MAX, EXTENTS_MAX, NAME_BYTES_MAX
 from loggos.files.namespace import acls, checks, paths
 from loggos.files.namespace.directory_ops import DirectoryOps
-from loggos.files.namespace.inodes import Directory, File, name_prefix, usage
+from loggos.files.namespace.inodes import Directory, File, Xattrs, name_prefix, usage
 from loggos.files.namespace.leases import LeaseManager, WriteLease
+from loggos.files.namespace.object_metadata import without_digests
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 _RESERVED_PREFIXES: Final = {name_prefix(name) for name in ("", paths.SNAPSHOTS, paths.RESERVED)}
@@ -94,7 +95,7 @@ class FileOps:
         if change.creation is None:
             self._append(resolved, change.extents, size, origin.now_ms)
         else:
-            self._create(change.by, resolved, change.creation, change.extents, size, origin.now_ms)
+            self.create(change.by, resolved, change.creation, change.extents, origin.now_ms)
         return 0
 
     def write_batch(self, changes: Sequence[WriteFile], origin: ChangeOrigin) -> bool:
@@ -137,7 +138,7 @@ class FileOps:
         file = resolved.node
         if file is None:
             assert change.creation is not None
-            file = self._create(change.by, resolved, change.creation, b"", 0, origin.now_ms)
+            file = self.create(change.by, resolved, change.creation, b"", origin.now_ms)
         return self._leases.grant(origin.node, file.id, change.path, resolved.node is None, change.by.token)
 
     def close(self, change: CompleteUpload, origin: ChangeOrigin) -> int:
@@ -148,7 +149,7 @@ class FileOps:
         if change.creation is None or lease.made_file:
             self._append(resolved, change.extents, size, origin.now_ms)
         else:
-            self._create(change.by, resolved, change.creation, change.extents, size, origin.now_ms)
+            self.create(change.by, resolved, change.creation, change.extents, origin.now_ms)
         self._leases.end(lease)
         return 0
 
@@ -190,14 +191,15 @@ class FileOps:
         checks.check_quotas(resolved, 0, _quota_needed(resolved, creation, size))
         return resolved
 
-    def _create(self, by: Caller, resolved: ResolvedPath, options: CreateOptions, content: bytes, size: int, now_ms: int) -> File:
+    def create(
+        self, by: Caller, resolved: ResolvedPath, options: CreateOptions, content: bytes, now_ms: int, xattrs: Xattrs = ()
+    ) -> File:
+        """Create or replace a file with the extents `content`, and its missing parents, without any check."""
         resolved = self._names.make_parents(by, resolved, resolved.directories[-1].mode, None, now_ms)
         parent = resolved.directories[-1]
         mode, acl = acls.inherit(parent, options.mode, options.unmasked, is_directory=False)
-        number = self._ids.next()
-        file = File(
-            number, by.user, parent.group, mode, now_ms, now_ms, options.replication, options.block_size, size, content, acl
-        )
+        attributes = by.user, parent.group, mode, now_ms, now_ms, options.replication, options.block_size
+        file = File(self._ids.next(), *attributes, extents.length(content), content, acl, xattrs)
         self._replace(resolved, file, now_ms)
         return file
 
@@ -205,7 +207,8 @@ class FileOps:
         file = checks.require_file(resolved.node, resolved.path)
         whole = file.extents + content
         _check_extent_limit(extents.count(whole), resolved.path)
-        self._tree.update(resolved, extents=whole, length=file.length + size, modified_ms=now_ms)
+        xattrs = without_digests(file) if size else file.xattrs
+        self._tree.update(resolved, extents=whole, length=file.length + size, modified_ms=now_ms, xattrs=xattrs)
         self._blocks.update_references(content, file.replication, 1)
 
     def _replace(self, resolved: ResolvedPath, file: File, now_ms: int | None = None) -> None:
@@ -231,6 +234,7 @@ class FileOps:
             raise FilesError(ErrorKind.HADOOP_ARGUMENT, f"Cannot truncate to a larger file size. {sizes}")
         if change.length < file.length:
             head = extents.subrange(file.extents, 0, change.length)
+            file = replace(file, xattrs=without_digests(file))
             self._replace(
                 resolved,
                 replace(file, extents=head, length=change.length, modified_ms=origin.now_ms, truncations=file.truncations + 1),

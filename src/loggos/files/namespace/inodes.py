@@ -109,6 +109,7 @@ def usage(node: Inode | None) -> QuotaUsage:
 
 _BY_SIGN: Final = bytes([0, *range(0x80, 0x100), *range(1, 0x80)])
 _TO_ORDER: Final = bytes.maketrans(_BY_SIGN, bytes(range(256)))
+_FIXARRAY: Final = 0x9  # the first four bits of a MessagePack array of up to 15 items, such as a File
 _encode: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final[msgspec.msgpack.Decoder[File | int]] = msgspec.msgpack.Decoder(File | int)
 
@@ -131,6 +132,23 @@ def prefix_of(entry: bytes) -> bytes:
 def name_of(entry: bytes) -> str:
     """Decode the file name from an encoded directory entry."""
     return entry[: entry.index(0)].translate(_BY_SIGN).decode()
+
+
+def listing_key(entry: bytes) -> bytes:
+    """Return the name in a directory entry as S3 sorts it: in UTF-8, and followed by a slash if it is a directory's."""
+    end = entry.index(0)
+    is_file = entry[end + 1] >> 4 == _FIXARRAY
+    return entry[:end].translate(_BY_SIGN) + (b"" if is_file else b"/")
+
+
+def to_stored_order(text: bytes) -> bytes:
+    """Recode the first UTF-8 bytes of a name as directory entries store them."""
+    return text.translate(_TO_ORDER)
+
+
+def from_stored_order(stored: bytes) -> bytes:
+    """Recode the first bytes of a directory entry to UTF-8."""
+    return stored.translate(_BY_SIGN)
 
 
 def value_of(entry: bytes) -> File | int:

@@ -1,0 +1,254 @@
+"""Applies S3's changes of buckets and objects to the namespace.
+
+A bucket is a top-level directory, and an object is a file below it. A path that ends with a slash names a directory marker: a
+directory counts as that object if it was put as one, or is empty. Each change checks its condition, the permissions and the
+quotas in the log entry that applies it, so of two conditional writes through any nodes only one succeeds.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.files.blocks import extents
+from loggos.files.blocks.manager import BlockManager
+from loggos.files.commands import (
+    GRANT_HOLDERS,
+    Caller,
+    ChangeHandlers,
+    ChangeOrigin,
+    Condition,
+    CreateBucket,
+    CreateOptions,
+    Delete,
+    DeleteBucket,
+    DeleteObject,
+    MakeDirectories,
+    PutObject,
+    PutPart,
+    SetCors,
+)
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.ids import UPLOADS
+from loggos.files.limits import EXTENTS_MAX
+from loggos.files.namespace import checks, paths
+from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace.directory_ops import DirectoryOps
+from loggos.files.namespace.file_ops import FileOps
+from loggos.files.namespace.inodes import Directory, File, Inode, usage
+from loggos.files.namespace.leases import LeaseManager
+from loggos.files.namespace.snapshots import SnapshotManager
+from loggos.files.namespace.tree import InodeTree, ResolvedPath
+
+UNCONDITIONAL: Final = Condition()
+
+
+def no_such_key(path: str) -> FilesError:
+    """Return the error for an object that does not exist."""
+    return FilesError(ErrorKind.NO_KEY, f"The object {path} does not exist")
+
+
+def check_extent_count(content: bytes, path: str) -> None:
+    """Raise FilesError if these extents are too many for one file."""
+    if extents.count(content) > EXTENTS_MAX:
+        advice = "use fewer parts, or raise files.block_bytes"
+        raise FilesError(ErrorKind.TOO_LARGE, f"The object {path} would have more than {EXTENTS_MAX} blocks: {advice}")
+
+
+class ObjectOps:
+    """Applies changes of buckets and objects. Its methods raise FilesError to reject a change."""
+
+    def __init__(
+        self,
+        blocks: BlockManager,
+        tree: InodeTree,
+        leases: LeaseManager,
+        snapshots: SnapshotManager,
+        names: DirectoryOps,
+        contents: FileOps,
+    ) -> None:
+        self._blocks = blocks
+        self._tree = tree
+        self._leases = leases
+        self._snapshots = snapshots
+        self._names = names
+        self._contents = contents
+        self.handlers: ChangeHandlers = {
+            CreateBucket: self.create_bucket,
+            DeleteBucket: self.delete_bucket,
+            SetCors: self.set_cors,
+            PutObject: self.put,
+            DeleteObject: self.delete,
+        }
+
+    # --- lookups and checks -----------------------------------------------------------------------------------------------------
+
+    def resolve(self, by: Caller, path: str) -> ResolvedPath:
+        """Resolve the path of a bucket or an object. The bucket must exist, and the caller must be able to traverse the path."""
+        resolved = self._tree.resolve(paths.split(path.removesuffix("/")))
+        checks.check_traverse(by, resolved)
+        if len(resolved.directories) == 1 and not isinstance(resolved.node, Directory):
+            raise FilesError(ErrorKind.NO_BUCKET, f"The bucket {resolved.names[0]} does not exist: create it first")
+        return resolved
+
+    def is_object(self, node: Inode) -> bool:
+        """Return whether S3 shows the inode as an object. It does not show the placeholder of an unfinished WebHDFS upload."""
+        if isinstance(node, Directory):
+            return not node.children or bool(stored.xattr(node, stored.METADATA))
+        return bool(node.length) or (lease := self._leases.lease_on(node)) is None or not lease.made_file
+
+    def object_at(self, resolved: ResolvedPath, path: str) -> Inode | None:
+        """Return the object at `path`, which resolves to `resolved`, or None."""
+        node = resolved.node
+        return node if node is not None and isinstance(node, Directory) == path.endswith("/") and self.is_object(node) else None
+
+    def check_condition(self, condition: Condition, node: Inode | None, path: str) -> None:
+        """Raise FilesError unless the condition holds for `node`, the object at `path` or None."""
+        if node is None:
+            if condition.if_match:
+                raise no_such_key(path)
+        elif condition.if_absent:
+            raise FilesError(ErrorKind.PRECONDITION, f"The object {path} already exists, so nothing was changed")
+        elif (
+            (condition.if_match not in ("", "*") and condition.if_match != stored.etag_of(node))
+            or condition.size not in (None, node.length if isinstance(node, File) else 0)
+            or condition.modified_s not in (None, node.modified_ms // 1000)
+        ):
+            raise FilesError(ErrorKind.PRECONDITION, f"The object {path} does not match the condition: read it again")
+
+    def check_put(self, by: Caller, path: str, condition: Condition, space: int) -> ResolvedPath:
+        """Check that the caller may put an object that takes `space` bytes with its replicas, and return its resolved path.
+
+        Like a rename onto it, replacing an object needs write permission on its directory, and none on the object.
+        """
+        resolved = self.resolve(by, path)
+        node = resolved.node
+        if resolved.has_file_ancestor or (node is not None and isinstance(node, Directory) != path.endswith("/")):
+            other = f"{resolved.path_at(len(resolved.directories))} is a {'directory' if isinstance(node, Directory) else 'file'}"
+            raise FilesError(ErrorKind.EXISTS, f"Cannot create {path}, because {other}: delete that, or use another key")
+        if node is None:
+            self._names.check_new(by, resolved, space)
+        else:
+            checks.check_parent_write(by, resolved)
+        if isinstance(node, File):
+            self._leases.check_not_leased(node, path, "replace")
+            checks.check_quotas(resolved, 0, space - usage(node).space)
+        self.check_condition(condition, self.object_at(resolved, path), path)
+        return resolved
+
+    def check_bucket_quota(self, resolved: ResolvedPath, space: int) -> None:
+        """Check that the bucket of `resolved` can take `space` more bytes, besides the parts of its unfinished uploads."""
+        if space > 0 and UPLOADS in self._tree.directories:
+            bucket = ResolvedPath(resolved.names)
+            bucket.directories = resolved.directories[:2]
+            checks.check_quotas(bucket, 0, space + usage(self._tree.resolve(resolved.names[:1], UPLOADS).node).space)
+
+    def content_of(self, change: PutObject | PutPart) -> bytes:
+        """Return the extents that a change stores: its own, which must be durable, or those of the file that it copies."""
+        if (source := change.source) is None:
+            self._blocks.committed_length(change.content)
+            check_extent_count(change.content, change.path)
+            return change.content
+        file = self.resolve(change.by, source.path).node
+        if not isinstance(file, File) or stored.version_of(file) != source.version:
+            raise FilesError(ErrorKind.RETRY, f"{source.path} changed while it was being copied, and nothing was stored: retry")
+        checks.check_access(change.by, file, source.path, checks.READ)
+        return extents.subrange(file.extents, source.start, source.end)
+
+    # --- buckets ----------------------------------------------------------------------------------------------------------------
+
+    def create_bucket(self, change: CreateBucket, origin: ChangeOrigin) -> int:
+        """Create a bucket, and record when."""
+        resolved = checks.resolve_for_write(self._tree, change.by, change.path)
+        if (node := resolved.node) is not None:
+            # A user whose grants allow it to create the bucket shares it with the owner, like the users of one AWS account.
+            is_own = change.by.is_super or change.by.user == node.owner or GRANT_HOLDERS in change.by.groups
+            kind = ErrorKind.BUCKET_OWNED if is_own and isinstance(node, Directory) else ErrorKind.BUCKET_EXISTS
+            raise FilesError(kind, f"Cannot create the bucket, because {change.path} already exists")
+        self._names.make_directories(MakeDirectories(change.by, change.path), origin)
+        self._tree.update(self._tree.resolve(resolved.names), xattrs=((stored.CREATED, b"%d" % origin.now_ms),))
+        return 0
+
+    def delete_bucket(self, change: DeleteBucket, origin: ChangeOrigin) -> int:
+        """Delete an empty bucket, and abort its multipart uploads."""
+        if checks.require_directory(self.resolve(change.by, change.path)).children:
+            advice = f"delete its objects first; `loggos fs rm -r {change.path}` also deletes unfinished files, which S3 hides"
+            raise FilesError(ErrorKind.NOT_EMPTY, f"The bucket is not empty: {advice}")
+        return self._names.delete(Delete(change.by, change.path), origin)
+
+    def set_cors(self, change: SetCors, origin: ChangeOrigin) -> int:
+        """Store or remove a bucket's CORS rules, which requires write permission on it."""
+        bucket = checks.require_directory(resolved := self.resolve(change.by, change.path))
+        checks.check_access(change.by, bucket, change.path, checks.WRITE)
+        self._tree.update(resolved, xattrs=stored.with_xattr(bucket, stored.CORS, change.rules))
+        return 0
+
+    # --- objects ----------------------------------------------------------------------------------------------------------------
+
+    def put(self, change: PutObject, origin: ChangeOrigin) -> int:
+        """Create or replace an object, and return its modification time."""
+        content = self.content_of(change)
+        space = extents.length(content) * change.creation.replication
+        resolved = self.check_put(change.by, change.path, change.condition, space)
+        self.check_bucket_quota(resolved, space - usage(resolved.node).space)
+        if change.path.endswith("/"):
+            self._put_marker(change, resolved, origin)
+        else:
+            self.publish(change.by, resolved, change.creation, content, change.metadata, origin.now_ms)
+        return origin.now_ms
+
+    def publish(
+        self,
+        by: Caller,
+        resolved: ResolvedPath,
+        creation: CreateOptions,
+        content: bytes,
+        metadata: stored.ObjectMetadata,
+        now_ms: int,
+    ) -> None:
+        """Store a file with S3's metadata, and its missing parents, without any check."""
+        resolved = self._make_implicit_parents(by, resolved, now_ms)
+        self._contents.create(by, resolved, creation, content, now_ms, ((stored.METADATA, stored.encode(metadata)),))
+
+    def _put_marker(self, change: PutObject, resolved: ResolvedPath, origin: ChangeOrigin) -> None:
+        names = resolved.names
+        self._make_implicit_parents(change.by, self._tree.resolve([*names, ""]), origin.now_ms)
+        marker = self._tree.resolve(names)
+        xattrs = stored.with_xattr(checks.require_directory(marker), stored.METADATA, stored.encode(change.metadata))
+        self._tree.update(marker, xattrs=xattrs, modified_ms=origin.now_ms)
+
+    def _make_implicit_parents(self, by: Caller, resolved: ResolvedPath, now_ms: int) -> ResolvedPath:
+        if not resolved.parents_missing:
+            return resolved
+        made = self._names.make_parents(by, resolved, resolved.directories[-1].mode, None, now_ms)
+        for directory in made.directories[len(resolved.directories) :]:  # No snapshot shares these yet.
+            self._tree.directories.put(replace(directory, xattrs=(stored.implicit_mark(directory),)))
+        return self._tree.resolve(resolved.names)
+
+    def delete(self, change: DeleteObject, origin: ChangeOrigin) -> int:
+        """Delete an object if it exists. The directory of a marker stays for as long as it has children."""
+        resolved = self.resolve(change.by, change.path)
+        if (node := self.object_at(resolved, change.path)) is None:
+            return 0
+        checks.check_parent_write(change.by, resolved)
+        self.check_condition(change.condition, node, change.path)
+        if isinstance(node, Directory):
+            if node.children:
+                self._tree.update(resolved, xattrs=stored.with_xattr(node, stored.METADATA, b""))
+                return 0
+            self._snapshots.check_no_snapshots(resolved.path)
+        self._names.remove(resolved, origin.now_ms)
+        for depth in range(len(resolved.names) - 1, 1, -1):
+            parent = self._tree.resolve(resolved.names[:depth])
+            if not self.is_prunable(checks.require_directory(parent)):
+                break
+            self._names.remove(parent, origin.now_ms)
+        return 0
+
+    def is_prunable(self, directory: Directory) -> bool:
+        """Return whether a directory is empty, was created by S3, and has no marker or setting that would be lost with it."""
+        has_quota = directory.name_quota is not None or directory.space_quota is not None
+        if directory.children or has_quota or directory.id in self._snapshots.snapshottable:
+            return False
+        return directory.xattrs == (stored.implicit_mark(directory),)
