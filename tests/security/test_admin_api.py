@@ -65,7 +65,8 @@ def test_a_monitoring_user_reads_metrics_but_no_paths(secured):
 
 def test_every_administrative_route_refuses_an_ordinary_user(secured):
     user = secured.add_user("ordinary")
-    refused = {name: status_of(user, name) for name, route in ROUTES.items() if route.right not in (Right.ANYONE, Right.USER)}
+    ordinary = (Right.ANYONE, Right.USER, Right.OWNER)
+    refused = {name: status_of(user, name) for name, route in ROUTES.items() if route.right not in ordinary}
     assert set(refused.values()) == {403}, refused
     assert "audit denied: user=ordinary" in secured.log()
 

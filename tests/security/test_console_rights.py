@@ -20,6 +20,7 @@ CALLERS = ("nobody", "user", "monitor", "admin")  # each may do more than the on
 ROUTE_CALLERS = {
     "nobody": "members/authorities members/probe members/join",
     "user": """security/client-settings security/listeners security/caller security/directory problems/list
+        access-keys/create access-keys/list access-keys/revoke
         coordination/sessions coordination/session coordination/watch-counts coordination/queues coordination/children""",
     "monitor": "members/list members/progress members/maintenance",
     "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list

@@ -150,6 +150,8 @@ COMMANDS = [
     "members ls --cluster {zookeeper}",
     "members ls --console {console}",
     "client-config curl",
+    "client-config boto3 --cluster {zookeeper}",
+    "access-key ls",
     "backup {directory}/backup --console {console}",
 ]
 

@@ -10,6 +10,7 @@ from loggos.base.steps import run_steps
 from loggos.client.grants import grants_still_allow, grants_to_revoke, make_grants
 from loggos.operations.runtime.access import SimulatedSecrets
 from loggos.security.access import AccessControl, Client, SignInError
+from loggos.security.access_keys import AddAccessKey, ResealAccessKeys, RevokeAccessKey
 from loggos.security.certificates import create_authority
 from loggos.security.credentials import Credential, ScramVerifier, hash_secret
 from loggos.security.grants import Grant, Operation, Principal, ResourceType
@@ -48,6 +49,9 @@ def commands():
         st.builds(RetireSecrets, names),
         st.builds(SetRoles, names, roles),
         st.builds(ChangeGrants, grants.map(tuple), grants.map(tuple)),
+        st.builds(AddAccessKey, names, st.just(b"sealed"), names),
+        st.builds(RevokeAccessKey, names),
+        st.just(ResealAccessKeys((("a", b"again"),))),
         st.just(Enforce()),
     ).map(lambda command: command.encoded())
 

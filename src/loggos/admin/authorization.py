@@ -113,7 +113,7 @@ class Gateway:
             raise ApiError("the admin API of a secured node requires TLS: use https://", 403)
         if self._node.member.replica is None and route.right is not Right.ANYONE:
             raise NotReadyError("this node is still starting: try again, or use another node")
-        is_privileged = route.right in (Right.ADMIN, Right.BACKUP)
+        is_privileged = route.right in (Right.ADMIN, Right.BACKUP, Right.OWNER)
         if is_privileged and self._access.is_enabled and (self._node.is_serving or name not in _LEADERLESS_CALLS):
             await self._require_current_users()
         principal = await self._admit(request, route.right)
@@ -149,7 +149,7 @@ class Gateway:
             raise ApiError("the admin API is off: secure the cluster, or set security.anonymous_admin = true on its nodes", 403)
         principal = await sign_in(access, request)
         may_monitor = principal.allows(Operation.DESCRIBE, ResourceType.CLUSTER, CLUSTER_NAME)
-        granted = {Right.USER: True, Right.MONITOR: may_monitor, Right.BACKUP: principal.may_back_up}
+        granted = {Right.USER: True, Right.OWNER: True, Right.MONITOR: may_monitor, Right.BACKUP: principal.may_back_up}
         if not (principal.is_admin or granted.get(right)):
             access.record_denial(principal, request.method, request.path, request.client)
             grant = {Right.MONITOR: ("cluster", "", "describe"), Right.BACKUP: ("backup",)}.get(right)

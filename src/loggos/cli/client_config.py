@@ -1,4 +1,4 @@
-"""`loggos client-config`: the settings with which a stock client uses a secured cluster as the user of a profile."""
+"""`loggos client-config`: the settings with which a stock client uses a cluster, as the user of a profile."""
 
 from __future__ import annotations
 
@@ -20,14 +20,17 @@ from typer import Argument, Option
 from loggos.base.addresses import split_address
 from loggos.base.errors import ConfigError
 from loggos.cli.cluster_choice import current_target
+from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import warn
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, ProfileOption, cluster_rules
 from loggos.cli.probe import node_configuration, parse_cluster, require_service
+from loggos.cli.s3_settings import S3_CLIENTS, S3Access
 from loggos.client.resolver.target import Source
 from loggos.security.private_files import write_private
 from loggos.security.profile import Profile, load_profile, location_beside
 
 _TIMEOUT_S: Final = 5.0
+_ACCESS_KEY_FILE: Final = "access-key"
 _BY_ADDRESS: Final = "<property><name>hadoop.security.token.service.use_ip</name><value>false</value></property>"
 
 
@@ -242,6 +245,31 @@ def _curl(target: Target) -> str:
     return f'{usage}\ncacert = "{quoted}"\nuser = "{target.credentials}"\nlocation'
 
 
+def _secured_s3(target: Target, admin: AdminOptions) -> S3Access:
+    """Return the user's access to S3. The key is saved and used again, so that repeating the command does not add keys."""
+    endpoint = f"https://{target.addresses('webhdfs')[0]}"
+    ca_file = target.ca_file()
+    api = admin.client()
+    valid = [key["access_key_id"] for key in api.call("access-keys/list", user=target.profile.user) if key["is_readable"]]
+    with suppress(OSError, ValueError):
+        key_id, secret = (target.directory / _ACCESS_KEY_FILE).read_text().split()
+        if key_id in valid:
+            return S3Access(endpoint, key_id, secret, ca_file)
+    key = api.call("access-keys/create")
+    access = S3Access(endpoint, key["access_key_id"], key["secret_access_key"], ca_file)
+    target.write(_ACCESS_KEY_FILE, f"{access.key_id} {access.secret}\n")
+    return access
+
+
+def _unsecured_s3(cluster: str) -> S3Access:
+    """Return access to S3 as the owner of the root directory, who may create buckets."""
+    from loggos.client.files.filesystem import LoggosFileSystem
+    from loggos.security.access_keys import UNCHECKED_SECRET
+
+    endpoint = f"http://{require_service(cluster, 'webhdfs')[0]}"
+    return S3Access(endpoint, LoggosFileSystem(cluster).info("/")["owner"], UNCHECKED_SECRET)
+
+
 CLIENTS: Final[dict[str, Callable[[Target], str]]] = {
     "kazoo": _kazoo,
     "zookeeper-java": _zookeeper_java,
@@ -255,11 +283,12 @@ CLIENTS: Final[dict[str, Callable[[Target], str]]] = {
     "hadoop": _hadoop,
     "curl": _curl,
 }
+_NAMES: Final = (*CLIENTS, *S3_CLIENTS)
 
 
 @cluster_rules("prefers_profile")
 def client_config(
-    client: Annotated[str, Argument(metavar="CLIENT", help=f"One of: {', '.join(CLIENTS)}", autocompletion=lambda: [*CLIENTS])],
+    client: Annotated[str, Argument(metavar="CLIENT", help=f"One of: {', '.join(_NAMES)}", autocompletion=lambda: [*_NAMES])],
     directory: Annotated[
         Path | None, Option(metavar="DIR", help="Where to write files such as ca.pem [default: the profile's path with .d]")
     ] = None,
@@ -268,22 +297,29 @@ def client_config(
 ) -> None:
     """Print the settings with which a stock client uses a secured cluster.
 
-    The output holds the user's secret, so protect it like the profile.
+    The output holds the user's secret, so protect it like the profile. For an S3 client it holds an access key, which is created
+    once and saved in the directory. S3 clients also get settings for a cluster without security.
 
     Example: loggos client-config kafka-java --profile alice.profile
     """
-    if client.lower() not in CLIENTS:
-        raise ConfigError(f"there are no settings for {client!r}: choose from {', '.join(CLIENTS)}")
+    name = client.lower()
+    if name not in _NAMES:
+        raise ConfigError(f"there are no settings for {client!r}: choose from {', '.join(_NAMES)}")
+    if profile is None and name in S3_CLIENTS and not current_target().profile:
+        print(S3_CLIENTS[name](_unsecured_s3(cluster)))
+        return
     if profile is None:
         raise ConfigError("the settings are made from a profile: name one with --profile or LOGGOS_PROFILE")
     loaded = load_profile(profile)
     if current_target().source in (Source.ARGUMENT, Source.CONTEXT):
         loaded = replace(loaded, cluster=tuple(cluster.split(",")))
-    settings = CLIENTS[client.lower()](Target(loaded, directory or Path(f"{profile}.d")))
+    target = Target(loaded, directory or Path(f"{profile}.d"))
+    admin = AdminOptions(cluster, profile)
+    settings = CLIENTS[name](target) if name in CLIENTS else S3_CLIENTS[name](_secured_s3(target, admin))
     if host := location_beside(profile).inner_host:
         warn(f"this node is behind NAT, so the settings name it as {host}: for a client elsewhere, run the command there")
     print(settings)
     with suppress(OSError):
         mode = os.fstat(sys.stdout.fileno()).st_mode
-        if stat.S_ISREG(mode) and mode & stat.S_IROTH and client.lower() != "hadoop":
+        if stat.S_ISREG(mode) and mode & stat.S_IROTH and name != "hadoop":
             warn("every user of this machine can read the secret in the output file: run `chmod o=` on it")

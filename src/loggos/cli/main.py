@@ -67,6 +67,7 @@ COMMANDS: Final = (
     Command("grant", _SECURITY, "Allow a user or a role to use a service.", "loggos.cli.grants:grant"),
     Command("revoke", _SECURITY, "Remove grants of a user or a role.", "loggos.cli.grants:revoke"),
     Command("grants", _SECURITY, "List the grants of all users and roles.", "loggos.cli.grants:list_grants"),
+    Command("access-key", _SECURITY, "Manage the access keys of S3 clients.", "loggos.cli.access_keys:access_key_app"),
     Command("secret", _SECURITY, "Manage the secrets that the fleet's tasks receive.", "loggos.cli.secret:secret_app"),
     Command("client-config", _SECURITY, "Print the settings for a stock client.", "loggos.cli.client_config:client_config"),
     Command("secure", _SECURITY, "Secure a running cluster, and rotate its CA.", "loggos.cli.secure:secure_app"),

@@ -13,6 +13,7 @@ from typer import Argument, Option
 
 from loggos.base.errors import ConfigError
 from loggos.cli.connection import AdminOptions
+from loggos.cli.exit_codes import warn
 from loggos.cli.framework import JsonOption, cluster_rules, command_group
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient
@@ -107,10 +108,12 @@ def rotate(
     path = _profile_path(name, output or (admin.profile if is_own else None))
     blank = _blank_profile(api, name, path)
     # The caller's own secret stays valid until the next one is saved, so that a lost response or a full disk locks nobody out.
-    secret = api.call("users/rotate", name=name, keep_old=keep_old, keep_own=is_own)["secret"]
-    replace(blank, secret=secret).save(path.resolve())  # a symbolic link's target must not keep the old secret
+    rotation = api.call("users/rotate", name=name, keep_old=keep_old, keep_own=is_own)
+    replace(blank, secret=rotation["secret"]).save(path.resolve())  # a symbolic link's target must not keep the old secret
     if is_own and not keep_old:
         api.call("users/retire", name=name)
+    if rotation.get("access_keys"):
+        warn(f"the access keys of {name} stay valid: if the secret has leaked, check `loggos access-key ls {name}`")
     _report(name, path, as_json)
 
 

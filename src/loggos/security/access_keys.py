@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from loggos.base.errors import ConfigError
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, CommandHandler, CommandRejectedError
 from loggos.base.table import Record, Table
-from loggos.security.sealing import NONCE_BYTES, seal, unseal
+from loggos.security.sealing import NONCE_BYTES, has_former_key, key_tag, seal, unseal
 from loggos.security.task_logins import TaskLogin, TaskLogins
 
 ACCESS_KEYS_LEVEL: Final = 6
@@ -114,6 +116,7 @@ class AccessKeys:
         self._by_task = self.table.group(lambda key: key.task)
         self._by_owner = self.table.group(lambda key: (key.login.submitter, True) if key.login else (key.user, False))
         self._by_end = self.table.group(lambda key: (_lifetime_class(key), key.ended_ms // _HOUR_MS))
+        self._by_sealing_key = self.table.group(lambda key: key_tag(key.sealed))
         self.handlers: dict[type[Command], CommandHandler] = {
             AddAccessKey: self._add,
             AddTaskKey: self._add_for_task,
@@ -128,6 +131,17 @@ class AccessKeys:
     def of_task(self, task: int) -> AccessKey | None:
         """Return a task's key, or None."""
         return next((self.table[key_id] for key_id in self._by_task.of(task)), None)
+
+    def count_of(self, user: str) -> int:
+        """Return how many keys a user has, apart from those of its tasks."""
+        return self._by_owner.count((user, False))
+
+    def resealed(self, keys: Sequence[bytes], random_bytes: Callable[[int], bytes]) -> Iterator[tuple[str, bytes]]:
+        """Yield the id of each key that one of the later `keys` has sealed, with its secret sealed by the first."""
+        for tag in sorted(tag for tag in self._by_sealing_key.counts() if has_former_key(tag, keys)):
+            for key_id in self._by_sealing_key.of(tag):
+                with suppress(ConfigError):  # it is damaged, which its clients are told
+                    yield key_id, seal_secret(key_id, self.table[key_id].secret(keys), keys, random_bytes)
 
     def forget_user(self, name: str) -> None:
         """Remove the keys of a removed user, and those of the tasks that had their bucket from that user."""
@@ -152,7 +166,7 @@ class AccessKeys:
 
     def _add(self, command: AddAccessKey, index: Index, stamps: Stamps) -> int:
         self._require_user(command.user)
-        if self._by_owner.count((command.user, False)) >= KEYS_PER_USER_MAX:
+        if self.count_of(command.user) >= KEYS_PER_USER_MAX:
             limit = f"user {command.user} has the maximum of {KEYS_PER_USER_MAX} access keys"
             raise CommandRejectedError(f"{limit}: see them with `loggos access-key ls`, and revoke one")
         self.table.put(AccessKey(command.id, command.user, command.sealed, int(index), stamps.wall_ms))

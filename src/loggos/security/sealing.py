@@ -37,6 +37,11 @@ def _key_of(sealed: bytes, keys: Sequence[bytes]) -> bytes | None:
     return next((key for key in (*keys, PUBLIC_KEY) if sealed.startswith(_head(key))), None)
 
 
+def key_tag(sealed: bytes) -> bytes:
+    """Return the start of a sealed value, which identifies its key, and is enough for `protection_of` and `has_former_key`."""
+    return sealed[:_HEAD_BYTES]
+
+
 def protection_of(sealed: bytes, keys: Sequence[bytes]) -> Protection:
     """Return what protects a sealed value. `keys` are the node's."""
     key = _key_of(sealed, keys)

@@ -31,8 +31,10 @@ from loggos.operations.backup.restore import Restore
 from loggos.operations.backup.verify_and_prune import Verifier, prune
 from loggos.operations.recovery import offline_registry
 from loggos.operations.settings import SETTINGS, SettingRow, seal_setting, unseal_setting
+from loggos.security.access_keys import AccessKey, seal_secret
 from loggos.security.sealing import seal, unseal
 from loggos.security.secrets_directory import SecretsDirectory
+from loggos.security.state_machine import USERS
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line
 from tests.operations.backup.test_repository import NAMES, add_backup, backup_of_topic, node, restore, restored_state, store
 from tests.reserved_ports import reserved_base
@@ -207,6 +209,8 @@ def test_secrets_and_settings_are_sealed_under_the_key_of_the_restored_node(tmp_
     registry.machines[FLEET].secrets.put(Secret("db", 1, seal("db", b"value", keys[1:], bytes(12)), "", 0))
     registry.machines[FLEET].secrets.put(Secret("lost", 1, seal("lost", b"value", [b"3" * 32], bytes(12)), "", 0))
     registry.machines[SETTINGS].rows.put(SettingRow("alert", "ops", b"{}", seal_setting("alert", "ops", "url", keys, bytes(12))))
+    for user, sealing in (("alice", keys), ("bob", [b"3" * 32])):
+        registry.machines[USERS].access_keys.table.put(AccessKey(user, user, seal_secret(user, "s3", sealing, bytes), 1, 1))
     repository = opened(tmp_path / "backups", None)
     state = store(repository, b"".join(CHUNK_LENGTH.pack(len(chunk)) + chunk for chunk in registry.snapshot()))
     manifest = add_backup(repository, NAMES[0], state=[state])
@@ -221,7 +225,8 @@ def test_secrets_and_settings_are_sealed_under_the_key_of_the_restored_node(tmp_
     machines = restored_state(tmp_path / "data").machines
     assert unseal("db", machines[FLEET].secrets["db", 1].sealed, secrets.sealing_keys()) == b"value"
     assert unseal_setting(machines[SETTINGS].rows["alert", "ops"], secrets.sealing_keys()) == "url"
-    assert work.unreadable == ["secret lost"]
+    assert machines[USERS].access_keys.table["alice"].secret(secrets.sealing_keys()) == "s3"
+    assert work.unreadable == ["access keys of bob", "secret lost"]
 
 
 def test_up_makes_a_rehearsal_of_a_restore_that_has_not_started(tmp_path):

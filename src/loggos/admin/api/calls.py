@@ -15,6 +15,7 @@ class Right(Enum):
 
     ANYONE = "anyone"
     USER = "any user"
+    OWNER = "any user, for its own credentials"
     MONITOR = "a user who may describe the cluster"
     BACKUP = "a user with the grant backup or the role admin"
     ADMIN = "a user with the role admin"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.admin.api import backup, coordination, erasure, joining, members, problems, security, settings, users
+from loggos.admin.api import access_keys, backup, coordination, erasure, joining, members, problems, security, settings, users
 from loggos.admin.api.calls import AdminCall, Right
 from loggos.node.api import Route
 
@@ -17,5 +17,6 @@ ROUTES: Final[dict[str, Route[Right, AdminCall]]] = {
     **coordination.ROUTES,
     **erasure.ROUTES,
     **settings.ROUTES,
+    **access_keys.ROUTES,
     **users.ROUTES,
 }

@@ -16,6 +16,8 @@ from loggos.security.credentials import SECRET_BYTES, format_secret, make_creden
 from loggos.security.grants import BACKUP_GRANT_LEVEL, EXEC_GRANT_LEVEL, WILDCARD, Grant, Operation, ResourceType, stored_host
 from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, RetireSecrets, RotateSecret, SetRoles
 
+NOT_SECURED: Final = "this node is not secured: add a [security] section to its configuration"
+
 
 class Name(Arguments, frozen=True):
     """The arguments of an admin API call that names a user."""
@@ -55,7 +57,7 @@ async def change_and_audit(call: AdminCall, command: Command, action: str, **det
     Raises ApiError if this node is not secured.
     """
     if not call.node.access.is_enabled:
-        raise ApiError("this node is not secured: add a [security] section to its configuration", 409)
+        raise ApiError(NOT_SECURED, 409)
     try:
         result = await call.node.security.change(command)
     except OutcomeUnknownError:
@@ -102,15 +104,15 @@ def _running_workloads(fleet: FleetStateMachine, user: str) -> list[str]:
     return sorted(names)
 
 
-async def rotate_secret(call: AdminCall, arguments: Rotation) -> dict[str, str]:
-    """Give a user another secret, and return it."""
+async def rotate_secret(call: AdminCall, arguments: Rotation) -> dict[str, Any]:
+    """Give a user another secret. Return it, and the number of the user's access keys, which stay valid."""
     if call.principal.task:  # or its password, which ends with the task, could be exchanged for a lasting one
         raise ApiError("a task of the fleet cannot rotate secrets: use the profile of a user", 403)
     secret = format_secret(call.node.env.entropy.token(SECRET_BYTES))
     keep_id = call.principal.credential if arguments.keep_own and call.principal.name == arguments.name else None
     command = RotateSecret(arguments.name, make_credential(arguments.name, secret), arguments.keep_old, keep_id)
     await change_and_audit(call, command, "rotate secret", name=arguments.name, keep_old=arguments.keep_old)
-    return {"secret": secret}
+    return {"secret": secret, "access_keys": call.node.access.users.access_keys.count_of(arguments.name)}
 
 
 async def retire_secrets(call: AdminCall, arguments: Name) -> dict[str, int]:

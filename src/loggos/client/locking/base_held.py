@@ -38,6 +38,7 @@ from loggos.client.locking.lock_node import LockNode, is_unchanged
 from loggos.client.locking.node_names import ForeignNode, SuspectNode, has_waiter, incompatible_nodes, suspect_nodes
 from loggos.client.locking.sequencer import Sequencer
 from loggos.client.timeouts import now_s
+from loggos.protocols.s3_fencing import session_token
 
 _LOGGER = logging.getLogger("loggos.client")
 SAFE_SHARE = 2 / 3  # of the session timeout: the rest covers a follower's half tick of delay, and clock drift
@@ -88,6 +89,14 @@ class BaseHeld:
     def full_path(self) -> str:
         """The path of this holder's lock node, including the connection's chroot."""
         return f"{self._session.client.chroot or ''}{self.path}"
+
+    @property
+    def s3_session_token(self) -> str:
+        """The session token with which an S3 client's writes take effect only while this lock is held.
+
+        Pass it as boto3's `aws_session_token`, or as `AWS_SESSION_TOKEN`. Only a Loggos server supports this.
+        """
+        return session_token(self.full_path, self.token)
 
     @property
     def sequencer(self) -> str:

@@ -175,7 +175,7 @@ class S3Authenticator:
     def _rejection(self, signature: Signature) -> S3Error | None:
         """Return why a signature is not accepted, or None if it is."""
         key = self._keys.get(signature.key_id)
-        if key is None or key.has_expired(self._clock.wall_ms()):
+        if key is None:
             return _invalid_key(f"The access key does not exist, has expired or was revoked: {_CREATE_KEY}")
         try:
             secret = self._secret(key)
@@ -184,7 +184,7 @@ class S3Authenticator:
         if not signature.matches(secret):
             advice = "check the secret key, and that no proxy changes the host, the path or a signed header"
             return S3Error(403, "SignatureDoesNotMatch", f"The signature is wrong: {advice}")
-        if key.ended_ms and not signature.is_presigned:
+        if key.ended_ms and (not signature.is_presigned or key.has_expired(self._clock.wall_ms())):
             return _invalid_key(f"The access key belongs to task {key.task}, which has ended or was given up as lost")
         return None
 

@@ -17,6 +17,7 @@ from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.operations.settings import SETTINGS, SettingsStateMachine, seal_setting, unseal_setting
 from loggos.security.sealing import NONCE_BYTES, Protection, protection_of, seal, unseal
 from loggos.security.secrets_directory import AUTHORITIES, SecretsDirectory
+from loggos.security.state_machine import USERS, UsersStateMachine
 
 
 def saved_keys(path: Path) -> list[bytes]:
@@ -28,16 +29,18 @@ def saved_keys(path: Path) -> list[bytes]:
 
 
 class SealedValues:
-    """The fleet's secrets, and the credentials of alerts and backup schedules, in a state that no node runs."""
+    """The fleet's secrets, access keys, and the credentials of alerts and backup schedules, in a state that no node runs."""
 
     def __init__(self, registry: StateMachineRegistry) -> None:
         self._secrets = cast(FleetTables, registry.machines[FLEET]).secrets
         self._settings = cast(SettingsStateMachine, registry.machines[SETTINGS]).rows
+        self._access_keys = cast(UsersStateMachine, registry.machines[USERS]).access_keys
 
     def unreadable(self, keys: Sequence[bytes]) -> list[str]:
         """Return the kind and name of each value whose key is not among `keys`."""
         values = [(f"secret {row.name}", row.sealed) for row in self._secrets]
         values += [(f"{row.kind} {row.name}", row.sealed) for row in self._settings if row.sealed]
+        values += [(f"access keys of {key.user}", key.sealed) for key in self._access_keys.table if not key.task]
         return sorted({name for name, sealed in values if protection_of(sealed, keys) is Protection.KEY_MISSING})
 
     def reseal(self, former: Sequence[bytes], present: Sequence[bytes]) -> None:
@@ -51,3 +54,6 @@ class SealedValues:
             with suppress(ConfigError):
                 sealed = seal_setting(row.kind, row.name, unseal_setting(row, former), present, secrets.token_bytes(NONCE_BYTES))
                 self._settings.put(replace(row, sealed=sealed))
+        keys = self._access_keys.table
+        for key_id, sealed in list(self._access_keys.resealed([*present, *former], secrets.token_bytes)):
+            keys.put(replace(keys[key_id], sealed=sealed))

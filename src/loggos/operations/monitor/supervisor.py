@@ -74,7 +74,7 @@ class MonitorSupervisor:
             rows = self._saved.latest(int(self._replica.index), tuple(self._node.settings.machine.rows))
             if not self._saved.is_saved:
                 self._spawn_once("save-settings", self._saved.save)
-            if rows and self._node.is_leader:
+            if (rows or self._node.access.users.access_keys.table) and self._node.is_leader:
                 self._spawn_once("reseal-settings", self._reseal)
             await self._supervise(self._assignment(rows))
             may_check = self._node.is_leader and (self._node.served or self._replica.mesh.links)
@@ -171,3 +171,4 @@ class MonitorSupervisor:
     async def _reseal(self) -> None:
         with suppress(NotReadyError, OverloadedError):  # the next check tries again
             await self._node.settings.reseal()
+            await self._node.security.reseal()

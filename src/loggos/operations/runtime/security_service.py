@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 from loggos.base.errors import ConfigError
@@ -15,9 +16,11 @@ from loggos.node.replica import Replica
 from loggos.operations.runtime.access import ACCESS_METRICS, ProcessSecurity, UsersListener
 from loggos.operations.runtime.security_reports import CONTROL, ProcessId, SecurityReports
 from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.security.access_keys import ResealAccessKeys
 from loggos.security.state_machine import USERS, UsersStateMachine
 
 PROPAGATION_TIMEOUT_S: Final = 2.0  # a process that is slower applies the change when it catches up
+_RESEALED_KEYS_MAX: Final = 100  # in one log entry
 _NOT_SECURED: Final = 'this cluster enforces security, but the node has none: set security.secrets and security.mode = "enforced"'
 
 
@@ -83,6 +86,14 @@ class SecurityNodeService(NodeService):
         connected = {self._replica.node, *filter(self._replica.mesh.is_up, self._replica.mesh.links)}
         await self.reports.ask([each for each in self.processes() if each[0] in connected], PROPAGATION_TIMEOUT_S)
         return result
+
+    async def reseal(self) -> None:
+        """Encrypt with the current key the access keys from an earlier CA, if all nodes have that key."""
+        while self.tls is not None and len(self.tls.secrets.authorities()) == 1:
+            resealed = self.machine.access_keys.resealed(self.tls.secrets.sealing_keys(), self._context.env.entropy.token)
+            if not (batch := tuple(islice(resealed, _RESEALED_KEYS_MAX))):
+                return
+            await self._proposer.propose(ResealAccessKeys(batch))
 
     def processes(self) -> list[ProcessId]:
         """Return (node id, kind of process) for each process that must report its security status.
