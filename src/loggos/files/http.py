@@ -31,7 +31,8 @@ _HEADERS: Final = re.compile(r"(?:\r\n[!#-'*+.0-9A-Z^-z|~-]+:[^\r\n\x00]*)*")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\r\n]*)?")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
 _NEXT: Final = re.compile(rb"[\r\n]*(?:[A-Z]{0,7}\Z|[A-Z]{3,7} )")  # Only another request may follow a body.
-_COMMON_HEADERS: Final = "Server: Loggos\r\nCache-Control: no-cache\r\nX-Content-Type-Options: nosniff\r\n"
+_COMMON_HEADERS: Final = "Server: Loggos\r\nX-Content-Type-Options: nosniff\r\n"
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _STATUS_LINES: Final = {int(status): f"HTTP/1.1 {status.value} {status.phrase}\r\n{_COMMON_HEADERS}" for status in HTTPStatus}
 
 
@@ -43,7 +44,7 @@ class HttpResponse(NamedTuple):
     """An HTTP response.
 
     `rest` streams more data after `body`, and `size` is the total length if it is known. A ClientError from `rest` aborts the
-    connection.
+    connection. An empty `cache_control` leaves that header out.
     """
 
     status: int = 200
@@ -52,12 +53,14 @@ class HttpResponse(NamedTuple):
     headers: str = ""
     rest: AsyncIterator[Sequence[Buffer]] | None = None
     size: int | None = None
+    cache_control: str = "no-cache"
 
 
 class HttpRequest:
     """An HTTP request: its method, target and headers, and a body that is read on demand.
 
-    Header names are in lower case. The constructor raises FrameError for invalid HTTP.
+    Header names are in lower case, and repeated headers are joined with a comma, which is how S3 clients sign them. The
+    constructor raises FrameError for invalid HTTP.
     """
 
     __slots__ = (
@@ -125,7 +128,7 @@ class HttpRequest:
         """
         if self.awaits_continue:
             self.awaits_continue = False
-            self.connection.write([b"HTTP/1.1 100 Continue\r\n\r\n"])
+            self.connection.write([_CONTINUE])
         while self._held_bytes < size and not self.has_ended:
             if not self._left:
                 if (line := self.connection.read_until(b"\r\n")) is None:
@@ -165,7 +168,7 @@ def _headers(text: str, is_http_10: bool) -> tuple[Mapping[str, str], int | None
         name, _, value = line.partition(":")
         name = name.lower()
         value = value.strip(" \t")
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+        headers[name] = f"{headers[name]},{value}" if name in headers else value
     closes = is_http_10 or "close" in headers.get("connection", "").lower()
     return headers, _content_length(headers), closes, not is_http_10 and headers.get("expect", "").lower() == "100-continue"
 
@@ -355,7 +358,7 @@ class HttpConnection(asyncio.Protocol):
         except InternalError:
             raise
         except Exception:  # A task that raises would stop the process. Part of the response may have been sent.
-            logger.exception("WebHDFS response failed", {"client": self.peer})
+            logger.exception("WebHDFS or S3 response failed", {"client": self.peer})
             self.transport.abort()
         self.waits_since_s = self._loop.time()  # The client has yet to read the buffered data.
         self.transport.close()
@@ -376,6 +379,8 @@ class HttpConnection(asyncio.Protocol):
         request = HttpRequest(self, head)
         reply = await self._handle(request)
         withholds_body = request.awaits_continue and not request.has_ended
+        if request.awaits_continue and request.has_ended:
+            self.write([_CONTINUE])  # Without it, botocore misreads the next response on this connection.
         await self._send(request, reply, request.closes or withholds_body or self._is_last_request)
         if not request.has_ended and not withholds_body:
             await request.skip()
@@ -406,9 +411,9 @@ def _chunk(buffers: Sequence[Buffer]) -> list[Buffer]:
 
 
 def _head(reply: HttpResponse, closes: bool, is_chunked: bool = False) -> bytes:
-    size = sum(map(len, reply.body)) if reply.rest is None else reply.size
+    size = sum(map(len, reply.body)) if reply.rest is None and reply.size is None else reply.size
     framing = "Transfer-Encoding: chunked\r\n" if is_chunked else "" if size is None else f"Content-Length: {size}\r\n"
+    content = "" if reply.status in (204, 304) else f"Content-Type: {reply.content_type}\r\n{framing}"
+    caching = f"Cache-Control: {reply.cache_control}\r\n" if reply.cache_control else ""
     ending = "Connection: close\r\n\r\n" if closes else "\r\n"
-    return f"{_STATUS_LINES[reply.status]}{reply.headers}Content-Type: {reply.content_type}\r\n{framing}{ending}".encode(
-        "latin-1"
-    )
+    return f"{_STATUS_LINES[reply.status]}{caching}{reply.headers}{content}{ending}".encode("latin-1")

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from loggos.files.listener import FilesListener
 from loggos.files.maintenance.block_replication import BlockReconciler
 from loggos.files.service import FileService
-from loggos.files.webhdfs.router import WebHdfsServer
 from loggos.node.metric_specs import MetricSpec
 
 
 class FilesMetrics(NamedTuple):
-    """A bundle of the files service's components (service, replica reconciler, WebHDFS server) that supply Prometheus metrics."""
+    """A bundle of the files service's components (service, replica reconciler, HTTP listener) that supply Prometheus metrics."""
 
     files: FileService
     reconciler: BlockReconciler
-    server: WebHdfsServer
+    server: FilesListener
 
 
 METRICS: Final[tuple[MetricSpec[FilesMetrics], ...]] = (
@@ -23,7 +23,7 @@ METRICS: Final[tuple[MetricSpec[FilesMetrics], ...]] = (
         "counter",
         "loggos_files_requests_total",
         "WebHDFS requests. An operation that is redirected counts once for each of its two requests.",
-        lambda source: source.server.calls,
+        lambda source: source.server.webhdfs.calls,
         labels=("op",),
         old_name="loggos_files_calls_total",
     ),
@@ -31,7 +31,7 @@ METRICS: Final[tuple[MetricSpec[FilesMetrics], ...]] = (
         "counter",
         "loggos_files_request_errors_total",
         "WebHDFS requests that were rejected, by the exception in the response.",
-        lambda source: source.server.errors,
+        lambda source: source.server.webhdfs.errors,
         labels=("exception",),
         old_name="loggos_files_refusals_total",
     ),
@@ -39,25 +39,42 @@ METRICS: Final[tuple[MetricSpec[FilesMetrics], ...]] = (
         "histogram",
         "loggos_files_request_duration_seconds",
         "Time from reading a WebHDFS request's headers until its response begins. It includes an upload, but not a download.",
-        lambda source: source.server.durations,
+        lambda source: source.server.webhdfs.durations,
+        labels=("op",),
+    ),
+    MetricSpec(
+        "counter", "loggos_files_s3_requests_total", "S3 requests.", lambda source: source.server.s3.calls, labels=("op",)
+    ),
+    MetricSpec(
+        "counter",
+        "loggos_files_s3_request_errors_total",
+        "S3 requests that were rejected, by the error code in the response.",
+        lambda source: source.server.s3.errors,
+        labels=("code",),
+    ),
+    MetricSpec(
+        "histogram",
+        "loggos_files_s3_request_duration_seconds",
+        "Time from reading an S3 request's headers until its response begins. It includes an upload, but not a download.",
+        lambda source: source.server.s3.durations,
         labels=("op",),
     ),
     MetricSpec(
         "counter",
         "loggos_files_received_bytes_total",
-        "Bytes received from WebHDFS clients, including HTTP headers.",
+        "Bytes received from WebHDFS and S3 clients, including HTTP headers.",
         lambda source: source.server.traffic.received_bytes,
     ),
     MetricSpec(
         "counter",
         "loggos_files_sent_bytes_total",
-        "Bytes sent to WebHDFS clients, including HTTP headers.",
+        "Bytes sent to WebHDFS and S3 clients, including HTTP headers.",
         lambda source: source.server.traffic.sent_bytes,
     ),
     MetricSpec(
         "gauge",
         "loggos_files_connections",
-        "Open connections from WebHDFS clients.",
+        "Open connections from WebHDFS and S3 clients.",
         lambda source: len(source.server.connections),
     ),
     MetricSpec(

@@ -1,6 +1,6 @@
 """Connects the file system to a node.
 
-The node's main process cleans up deleted directory trees, and its child process stores blocks and serves WebHDFS.
+The node's main process cleans up deleted directory trees, and its child process stores blocks and serves WebHDFS and S3.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:  # the control process does not need these modules
 
 
 class FilesNodeService(DataService):
-    """Runs the HDFS-like file system on a node: the namespace state machine, the block store and the WebHDFS server."""
+    """Runs the HDFS-like file system on a node: the namespace state machine, the block store and the HTTP listener."""
 
     NAME = "files"
     SECTION = FilesConfig
@@ -67,12 +67,12 @@ class FilesNodeService(DataService):
 
     @classmethod
     def import_modules(cls) -> None:
-        """Import the WebHDFS server and the block maintenance, so that a forked child process inherits them."""
+        """Import the HTTP listener and the block maintenance, so that a forked child process inherits them."""
         import loggos.files.erasure
+        import loggos.files.listener
         import loggos.files.maintenance.block_replication
         import loggos.files.maintenance.scrubber
-        import loggos.files.metrics
-        import loggos.files.webhdfs.router  # noqa: F401
+        import loggos.files.metrics  # noqa: F401
 
     @classmethod
     def create_service(cls, context: DataServiceContext) -> tuple[FileService, BlockReconciler]:
@@ -87,16 +87,16 @@ class FilesNodeService(DataService):
     async def serve(cls, context: DataServiceContext) -> tuple[Address, ...]:
         """Open the block store, start its maintenance, and return the addresses for WebHDFS and for block transfers."""
         from loggos.files.erasure import FileEraser
+        from loggos.files.listener import FilesListener
         from loggos.files.maintenance import compaction, scrubber, trash, upload_expiry
         from loggos.files.metrics import METRICS, FilesMetrics
-        from loggos.files.webhdfs.router import WebHdfsServer
 
         files, reconciler = cls.create_service(context)
         reconciler.is_held = context.backups.is_running
         context.backups.blocks = files.block_store
         context.erasure.files = FileEraser(files, reconciler.is_garbage)
         await files.block_store.open()
-        listener = WebHdfsServer(files, context.connections_max)
+        listener = FilesListener(files, context.connections_max)
         context.metrics.add(METRICS, lambda: FilesMetrics(files, reconciler, listener))
         host = context.config.host
         network = context.env.network

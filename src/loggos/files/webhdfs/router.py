@@ -1,23 +1,18 @@
-"""The WebHDFS server. It limits connections, authenticates requests, and routes them to their operations."""
+"""The WebHDFS server. It authenticates requests, and routes them to their operations."""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
 from loggos.base.errors import ClientError, InternalError
-from loggos.base.interfaces import Server
-from loggos.base.stopping import REDIRECT_S, STALLED_CLIENT_S, TRANSFERS_S, wait_until
-from loggos.files.context import WEBHDFS, address_of, paced
+from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.http import HttpConnection, HttpRequest, HttpResponse, HttpTraffic
-from loggos.files.limits import HTTP_IDLE_TIMEOUT_MS
+from loggos.files.http import HttpRequest, HttpResponse
 from loggos.files.namespace import checks, paths, traversal
 from loggos.files.service import FileService
 from loggos.files.webhdfs import (
@@ -54,7 +49,6 @@ OPERATIONS: Final[Operations] = {
     **attributes.OPERATIONS, **snapshots.OPERATIONS, **admin.OPERATIONS, **tokens.OPERATIONS, **unsupported.OPERATIONS,
 }  # fmt: skip
 _METHODS: Final = "HEAD, DELETE, POST, GET, OPTIONS, PUT"
-_ABSOLUTE: Final = re.compile(r"https?://([^/?]*)(.*)", re.IGNORECASE)
 _BY_ID: Final = re.compile(r"/\.reserved/\.inodes/([0-9]{1,19})(/.*)?")
 _SECRET_PARAMETERS: Final = ("delegation", "token")
 
@@ -66,74 +60,23 @@ def redacted(target: str) -> str:
     return path + mark + "&".join([f"{name}={value}" for name, value in reversed(pairs)]) if query else path
 
 
-class _RejectedConnection(asyncio.Protocol):
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
-
-
 class WebHdfsServer:
     """Serves WebHDFS on one node. `calls` counts requests by operation, and `errors` counts errors by exception."""
 
-    def __init__(self, files: FileService, connections_max: int) -> None:
+    def __init__(self, files: FileService) -> None:
         self._files = files
-        self._connections_max = connections_max
         self._authenticator = Authenticator(files.context.section, files.superuser.user)
         self._authorizer = Authorizer(files, self._authenticator) if files.context.access.is_enabled else None
         self._origins = OriginCheck(files.context.config)
-        self.connections: dict[HttpConnection, None] = {}
+        self.on_end = self._authorizer.sessions.end if self._authorizer else None  # of a connection
         self.calls = Counter[str]()
         self.errors = Counter[str]()
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by operation
-        self.traffic = HttpTraffic()
         self._monotonic = files.env.clock.monotonic
-        self._is_stopping = False
+        self.is_stopping = False
 
-    def connection(self) -> asyncio.Protocol:
-        """Return the protocol for an incoming connection.
-
-        At the connection limit, the connection that has waited longest for its client is closed, preferably an idle one. If none
-        is waiting, the incoming connection is rejected.
-        """
-        if len(self.connections) >= self._connections_max:
-            waiting = [each for each in self.connections if each.waits_since_s is not None]
-            if not waiting:
-                return _RejectedConnection()
-            self._close(min(waiting, key=lambda each: (not each.is_idle, each.waits_since_s)))
-        reject = lambda reason: error_reply(FilesError(ErrorKind.ARGUMENT, reason))
-        on_end = self._authorizer.sessions.end if self._authorizer else None
-        return HttpConnection(self._files.env, self._handle, reject, self.connections, self.traffic, on_end)
-
-    def _close(self, connection: HttpConnection) -> None:
-        del self.connections[connection]
-        connection.transport.abort()
-
-    async def close_idle_connections(self) -> None:
-        """Close connections that have waited for their client for HTTP_IDLE_TIMEOUT_MS. Runs forever."""
-        while True:
-            await asyncio.sleep(HTTP_IDLE_TIMEOUT_MS / 10_000)
-            old_s = self._files.env.loop.time() - HTTP_IDLE_TIMEOUT_MS / 1000
-            for each in [each for each in self.connections if each.waits_since_s is not None and each.waits_since_s < old_s]:
-                self._close(each)
-
-    async def finish(self, listening: Server, can_commit: Callable[[], bool]) -> None:
-        """Reject further operations, and wait for those in progress. Without a quorum, only downloads can finish."""
-        self._is_stopping = True
-        loop = self._files.env.loop
-        await wait_until(lambda: loop.time() - self._files.redirected_s >= REDIRECT_S or not can_commit(), REDIRECT_S)
-        listening.close()
-
-        def may_finish(connection: HttpConnection) -> bool:
-            if connection.waits_since_s is not None and loop.time() - connection.waits_since_s > STALLED_CLIENT_S:
-                return False
-            return can_commit() or connection.is_streaming or connection.transport.get_write_buffer_size() > 0
-
-        for connection in list(self.connections):
-            connection.close_after_request()
-        await wait_until(lambda: not any(map(may_finish, self.connections)), TRANSFERS_S - REDIRECT_S)
-        if unfinished := sum(not connection.is_idle for connection in self.connections):
-            logger.warning("stopping with unfinished WebHDFS requests", {"count": unfinished})
-
-    async def _handle(self, request: HttpRequest) -> HttpResponse:
+    async def handle(self, request: HttpRequest) -> HttpResponse:
+        """Return the response to a request, which may be an error."""
         try:
             if not self._files.has_joined.is_set():
                 await self._files.wait_until_joined()
@@ -151,11 +94,6 @@ class WebHdfsServer:
     async def _route(self, request: HttpRequest) -> HttpResponse:
         target = request.target
         headers = request.headers
-        if target[0] != "/" and (absolute := _ABSOLUTE.fullmatch(target)):
-            target = absolute[2]
-            request.headers = headers = {**headers, "host": absolute[1]}
-        if request.is_http_10:
-            request.headers = headers = {"host": address_of(self._files.context, self._files.node, WEBHDFS), **headers}
         if reason := self._origins.rejection_reason(
             headers.get("host", ""), headers.get("origin"), headers.get("sec-fetch-site")
         ):
@@ -179,7 +117,7 @@ class WebHdfsServer:
         method = call.method
         if (operation := OPERATIONS.get((method, call.op))) is None:
             raise unknown_operation(call)
-        if self._is_stopping and SECOND_STEP not in call.params:
+        if self.is_stopping and SECOND_STEP not in call.params:
             raise FilesError(ErrorKind.RETRY, f"Node {self._files.node} is stopping: use another node")
         self.calls[call.op] += 1
         began_s = self._monotonic()

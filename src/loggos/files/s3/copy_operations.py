@@ -1,0 +1,107 @@
+"""The S3 operations that copy. A copy shares its source's blocks, which are read only for a checksum that is not stored."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Final
+
+from loggos.files.http import HttpResponse
+from loggos.files.namespace.object_metadata import Digests
+from loggos.files.objects.keys import object_path
+from loggos.files.objects.multipart import MultipartUploads
+from loggos.files.objects.store import ObjectInfo
+from loggos.files.s3 import (
+    checksums,
+    documents,
+    http_headers,
+    unsupported,
+)
+from loggos.files.s3.call import (
+    WRITES,
+    Route,
+    Routes,
+    S3Call,
+    number,
+    parse_query,
+    unquote,
+)
+from loggos.files.s3.documents import document, timestamp
+from loggos.files.s3.errors import S3Error
+from loggos.security.grants import Operation
+
+SOURCE: Final = "x-amz-copy-source"
+_SOURCE_RANGE: Final = "x-amz-copy-source-range"
+_DIRECTIVE: Final = "x-amz-metadata-directive"
+_RANGE: Final = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
+
+
+async def _source(call: S3Call, action: str) -> ObjectInfo:
+    """Return the object to copy, if the user may read it and the request's conditions on it hold."""
+    path, _, query = call.headers[SOURCE].partition("?")
+    unsupported.check_parameters(parse_query(query), ())
+    bucket, _, key = unquote(path).removeprefix("/").partition("/")
+    await call.who.require(action, object_path(bucket, key), Operation.READ)
+    source = await call.store.stat(call.who.by, bucket, key)
+    if not http_headers.check_conditions(call.headers, source.etag, source.modified_ms, f"{SOURCE}-"):
+        raise http_headers.precondition_failed()
+    return source
+
+
+async def _digests(call: S3Call, source: ObjectInfo, algorithm: str, start: int, end: int) -> Digests:
+    if not algorithm:
+        return Digests()
+    if (algorithm, end - start, checksums.FULL_OBJECT) == (source.algorithm, source.size, checksums.type_of(source.checksum)):
+        return Digests(algorithm=algorithm, checksum=source.checksum)
+    total = checksums.start(algorithm)
+    async for packet in call.store.files.read(source.path, source.file, start, end):
+        for data in packet:
+            total.update(data)
+        await asyncio.sleep(0)
+    return Digests(algorithm=algorithm, checksum=checksums.encode(total))
+
+
+async def copy_object(call: S3Call) -> HttpResponse:
+    """CopyObject: copy an object with its headers, or with those of the request."""
+    if (directive := call.headers.get(_DIRECTIVE, "COPY").upper()) not in ("COPY", "REPLACE"):
+        raise S3Error(400, "InvalidArgument", f"{_DIRECTIVE} is invalid: send COPY or REPLACE")
+    condition = http_headers.write_condition(call.headers)
+    algorithm = call.body.algorithm
+    source = await _source(call, "CopyObject")
+    if source.path == object_path(call.bucket, call.key) and directive == "COPY" and not algorithm:
+        raise S3Error(400, "InvalidRequest", f"Copying an object to itself changes nothing: send {_DIRECTIVE}: REPLACE")
+    headers = source.headers if directive == "COPY" else http_headers.to_store(call.headers)
+    digests = await _digests(call, source, algorithm, 0, source.size) if algorithm else None
+    etag, modified_ms = await call.store.copy(call.who.by, call.bucket, call.key, source, headers, condition, digests)
+    checksum = documents.checksum(algorithm or source.algorithm, (digests or source).checksum)
+    return document("CopyObjectResult", checksum, ETag=f'"{etag}"', LastModified=timestamp(modified_ms))
+
+
+def _source_range(text: str | None, size: int) -> tuple[int, int]:
+    if text is None:
+        return 0, size
+    if (found := _RANGE.fullmatch(text)) is None or int(found[1]) > int(found[2]):
+        raise S3Error(400, "InvalidArgument", f"{_SOURCE_RANGE} is invalid: send bytes=FIRST-LAST")
+    if int(found[2]) >= size:
+        raise S3Error(400, "InvalidRange", f"The range is outside the source, which has {size} bytes")
+    return int(found[1]), int(found[2]) + 1
+
+
+async def copy_part(call: S3Call) -> HttpResponse:
+    """UploadPartCopy: make a part from a range of an object."""
+    uploads = MultipartUploads(call.store)
+    part = number(call.parameters, "partNumber", 0)
+    upload = await uploads.find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
+    source = await _source(call, "UploadPartCopy")
+    start, end = _source_range(call.headers.get(_SOURCE_RANGE), source.size)
+    digests = await _digests(call, source, upload.algorithm, start, end)
+    etag, modified_ms = await uploads.copy_part(call.who.by, call.bucket, call.key, upload.id, part, source, start, end, digests)
+    checksum = documents.checksum(digests.algorithm, digests.checksum)
+    return document("CopyPartResult", checksum, ETag=f'"{etag}"', LastModified=timestamp(modified_ms))
+
+
+_COPY: Final = (SOURCE, *[f"{SOURCE}-{name}" for name in http_headers.CONDITIONS])
+ROUTES: Routes = {
+    "PUT /bucket/key copy": Route("CopyObject", copy_object, WRITES, (*_COPY, _DIRECTIVE, *http_headers.WRITE_CONDITIONS)),
+    "PUT /bucket/key?uploadId copy": Route("UploadPartCopy", copy_part, WRITES, (*_COPY, _SOURCE_RANGE, "partNumber")),
+}

@@ -1,0 +1,191 @@
+"""The S3 server. It finds the operation of a request, admits the request, and turns errors into documents."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections import Counter, defaultdict
+from typing import Final
+
+from loggos.base.errors import ClientError, FrameError, InternalError
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.http import ClientDisconnected, HttpRequest, HttpResponse
+from loggos.files.objects.keys import bucket_path, object_path
+from loggos.files.objects.store import ObjectStore
+from loggos.files.s3 import (
+    bucket_operations,
+    checksums,
+    copy_operations,
+    cors,
+    http_headers,
+    list_operations,
+    multipart_operations,
+    read_operations,
+    unsupported,
+    write_operations,
+)
+from loggos.files.s3.body import Body, open_body
+from loggos.files.s3.call import (
+    WRITES,
+    Route,
+    Routes,
+    S3Call,
+)
+from loggos.files.s3.documents import document
+from loggos.files.s3.errors import S3Error, translate
+from loggos.files.s3.forms import read_form
+from loggos.files.s3.sign_in import S3Authenticator
+from loggos.files.s3.signatures import access_denied
+from loggos.files.service import FileService
+from loggos.node.metrics import Histogram
+from loggos.node.origin_check import OriginCheck
+from loggos.security.grants import Operation
+
+logger = logging.getLogger(__name__)
+
+ROUTES: Final[Routes] = {
+    **bucket_operations.ROUTES, **list_operations.ROUTES, **read_operations.ROUTES, **write_operations.ROUTES,
+    **copy_operations.ROUTES, **multipart_operations.ROUTES,
+}  # fmt: skip
+_SUBRESOURCES: Final = frozenset(re.findall(r"\?(\S+)", " ".join(ROUTES)))
+# A sandboxed page runs no scripts and has no origin, so uploaded HTML cannot use the console's or an application's cookies.
+_BROWSER_HEADERS: Final = "Content-Security-Policy: sandbox\r\nVary: Origin\r\n"
+
+
+def _find_route(call: S3Call) -> Route:
+    """Return a request's operation. Raises S3Error if it is not supported."""
+    name = f"{call.request.method} {'/bucket/key' if call.key else '/bucket' if call.bucket else '/'}"
+    subresources = sorted(_SUBRESOURCES.intersection(call.parameters))
+    name += "".join([f"?{each}" for each in subresources]) + (" copy" if copy_operations.SOURCE in call.headers else "")
+    if (route := ROUTES.get(name)) is None:
+        raise unsupported.not_implemented(f"The operation {name:.100}")
+    unsupported.check_parameters(call.parameters, (*subresources, *route.accepts))
+    return route
+
+
+class S3Server:
+    """Serves S3 on one node. `calls` counts requests by operation, and `errors` counts errors by code."""
+
+    def __init__(self, files: FileService) -> None:
+        self._files = files
+        self._store = ObjectStore(files)
+        self._clock = files.env.clock
+        self._origins = OriginCheck(files.context.config)
+        self._serial = 0
+        self.authenticator = S3Authenticator(files)
+        self.calls = Counter[str]()
+        self.errors = Counter[str]()
+        self.durations = defaultdict[str, Histogram](Histogram)
+        self.is_stopping = False
+
+    async def handle(self, request: HttpRequest) -> HttpResponse:
+        """Return the response to a request, which may be an error."""
+        self._serial += 1
+        request_id = f"{self._files.node}-{self._serial}"
+        headers = f"x-amz-request-id: {request_id}\r\n{_BROWSER_HEADERS}"
+        try:
+            if not self._files.has_joined.is_set():
+                await self._files.wait_until_joined()
+            call = S3Call(self._store, request)
+            if request.method == "OPTIONS":
+                response = await self._preflight(call)
+            else:
+                if "origin" in request.headers:
+                    headers += await self._cors_headers(call, request.method)
+                response = await self._serve(call, _find_route(call))
+        except S3Error as error:
+            response = self._reject(error, request_id)
+        except FilesError as error:
+            response = self._reject(translate(error), request_id)
+        except (FrameError, ClientDisconnected) as error:
+            request.closes = True
+            reason = str(error) or "The body was cut off, so nothing was stored: send it again"
+            response = self._reject(S3Error(400, "IncompleteBody", reason), request_id)
+        except (ClientError, InternalError):
+            raise
+        except Exception:  # A request must not crash the process. Its query may hold a signature, and is not logged.
+            logger.exception("S3 request %s failed: %s %.200r", request_id, request.method, request.target.partition("?")[0])
+            response = self._reject(S3Error(500, "InternalError", "Internal error: report it with this node's log"), request_id)
+        date = http_headers.date(self._clock.wall_ms() // 1000)
+        return response._replace(headers=f"Date: {date}\r\n{headers}{response.headers}")
+
+    def _reject(self, error: S3Error, request_id: str) -> HttpResponse:
+        self.errors[error.code] += 1
+        response = document("Error", Code=error.code, Message=error.reason, **error.details, RequestId=request_id)
+        return response._replace(status=error.status)
+
+    async def _serve(self, call: S3Call, route: Route) -> HttpResponse:
+        if self.is_stopping:
+            raise FilesError(ErrorKind.RETRY, f"Node {self._files.node} is stopping: use another node")
+        self.calls[route.name] += 1
+        began_s = self._clock.monotonic()
+        try:
+            unsupported.check_headers(call.headers, route.accepts)
+            if route.handler is write_operations.post_object:
+                await self._open_form(call)
+            else:
+                call.who = await self.authenticator.authenticate(call.request)
+                # The checksum headers of a completion describe the object, and not the request's body.
+                is_completion = route.handler is multipart_operations.complete
+                headers = checksums.without_checksums(call.headers) if is_completion else call.headers
+                call.body = open_body(call.request, headers, call.who.payload_hash, call.who.chunks)
+            if not call.who.is_verified:
+                await self._check_origin(call)
+            return await _authorize_and_run(call, route)
+        finally:
+            self.durations[route.name].observe(self._clock.monotonic() - began_s)
+
+    async def _open_form(self, call: S3Call) -> None:
+        """Admit a browser's form. Its fields replace the request's headers, which nothing has signed."""
+        form = await read_form(call.request)
+        call.who = await self.authenticator.authenticate_form(call.request, form.fields)
+        form.check_policy(call.bucket, self._clock.wall_ms() / 1000)
+        call.key = form.fields["key"]
+        call.headers = form.headers()
+        unsupported.check_headers(call.headers, ())
+        call.body = Body(call.request, call.headers, None, form)
+        call.body.compute("MD5")
+        call.body.add(form.feed(form.rest))
+
+    async def _check_origin(self, call: S3Call) -> None:
+        """Keep other sites from a request that needs no secret, except from the objects that a CORS rule offers them."""
+        headers = call.request.headers
+        host = headers.get("host", "")
+        if reason := self._origins.rejection_reason(host, None, None):
+            raise access_denied(reason)
+        if self._origins.rejection_reason(host, headers.get("origin"), headers.get("sec-fetch-site")):
+            stays_in_bucket = call.key and copy_operations.SOURCE not in call.headers
+            if not (stays_in_bucket and await self._cors_headers(call, call.request.method)):
+                advice = "secure the cluster, or allow the site in the bucket's CORS rules"
+                raise access_denied(f"Without security, S3 rejects requests from the pages of other sites: {advice}")
+
+    async def _cors_headers(self, call: S3Call, method: str) -> str:
+        await self._files.read_barrier()
+        return cors.allowing_headers(self._store.cors(call.bucket), method, call.request.headers)
+
+    async def _preflight(self, call: S3Call) -> HttpResponse:
+        if not call.bucket:
+            return HttpResponse()  # a probe of the port
+        self.calls["Preflight"] += 1
+        if "origin" not in call.headers or not (method := call.headers.get("access-control-request-method")):
+            raise S3Error(400, "BadRequest", "The preflight is incomplete: send Origin and Access-Control-Request-Method")
+        if not (headers := await self._cors_headers(call, method)):
+            raise S3Error(403, "AccessForbidden", "No CORS rule of the bucket allows this request: add one with PutBucketCors")
+        return HttpResponse(headers=headers)
+
+
+async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
+    path = object_path(call.bucket, call.key) if call.key else bucket_path(call.bucket) if call.bucket else "/"
+    cannot_overwrite = route.rights == WRITES and call.headers.get("if-none-match") == "*"
+    if cannot_overwrite:
+        await call.who.require(route.name, path, Operation.CREATE)
+    elif route.rights:
+        await call.who.require(route.name, path, *route.rights)
+    elif call.bucket:
+        await call.who.require_visible(route.name, path)
+    try:
+        return await route.handler(call)
+    except FilesError as error:
+        if error.kind is ErrorKind.ACCESS_DENIED:
+            call.who.record_denial(route.name, path)
+        raise

@@ -1,0 +1,86 @@
+"""Ranges, conditions, headers, and what S3 requests are rejected."""
+
+from tests.files.s3.kit import s3_story
+from tests.files.s3.test_bodies import crc32
+
+PAST = "Sat, 29 Oct 1960 19:43:31 GMT"
+
+
+@s3_story()
+async def test_a_range_comes_without_the_checksum_of_the_whole_object(play):
+    """ceph/ceph#61901"""
+    await play.ok("PUT", "/box/k", b"0123456789", {"x-amz-checksum-crc32": crc32(b"0123456789")})
+    mode = {"x-amz-checksum-mode": "ENABLED"}
+    for wanted, body, sent in (("2-4", b"234", "2-4"), ("8-", b"89", "8-9"), ("-1", b"9", "9-9"), ("7-99", b"789", "7-9")):
+        reply = await play.s3("GET", "/box/k", headers={"Range": f"bytes={wanted}", **mode})
+        assert (reply.status, reply.body, reply.headers["content-range"]) == (206, body, f"bytes {sent}/10")
+        assert "x-amz-checksum-crc32" not in reply.headers
+    for whole in ({}, {"Range": "bytes=5-2"}, {"Range": "bytes=0-1,3-4"}, {"Range": "bytes=1-", "If-Range": '"old"'}):
+        reply = await play.s3("GET", "/box/k", headers={**whole, **mode})
+        assert (reply.status, reply.headers["x-amz-checksum-crc32"]) == (200, crc32(reply.body))
+    assert (await play.s3("GET", "/box/k", headers={"Range": "bytes=10-"})).error == (416, "InvalidRange")
+    await play.do("POST", "/box/k", "APPEND", b"more")
+    assert "x-amz-checksum-crc32" not in (await play.ok("GET", "/box/k", headers=mode)).headers
+
+
+@s3_story()
+async def test_conditions(play):
+    etag = (await play.ok("PUT", "/box/k", b"x", {"If-None-Match": "*"})).headers["etag"]
+    modified = (await play.ok("HEAD", "/box/k")).headers["last-modified"]
+    for method, headers, status in (
+        ("GET", {"If-Match": f'"other", {etag}', "If-Unmodified-Since": PAST}, 200),
+        ("GET", {"If-Match": '"other"'}, 412),
+        ("GET", {"If-Unmodified-Since": PAST}, 412),
+        ("GET", {"If-None-Match": f"W/{etag}"}, 304),
+        ("GET", {"If-Modified-Since": modified}, 304),
+        ("GET", {"If-Modified-Since": "never"}, 200),
+        ("PUT", {"If-None-Match": "*"}, 412),
+        ("PUT", {"If-Match": '"other"'}, 412),
+        ("PUT", {"If-Match": '""'}, 412),
+        ("DELETE", {"If-Match": '"other"'}, 412),
+        ("DELETE", {"If-Match": etag}, 204),
+        ("PUT", {"If-Match": etag}, 404),
+    ):
+        reply = await play.s3(method, "/box/k", headers=headers)
+        assert reply.status == status and ("content-length" in reply.headers) == (status not in (204, 304)), headers
+
+
+@s3_story()
+async def test_headers_are_stored_and_overridden_but_never_injected(play):
+    stored = {"content-type": "text/html", "cache-control": "max-age=9", "x-amz-meta-name": "é"}
+    await play.ok("PUT", "/box/k", b"<script>", stored)
+    headers = (await play.ok("HEAD", "/box/k")).headers
+    assert headers.items() >= {**stored, "content-length": "8", "content-security-policy": "sandbox"}.items()
+    reply = await play.ok("GET", "/box/k?response-content-type=a/b&response-content-disposition=%E2%82%AC")
+    assert (reply.headers["content-type"], reply.headers["content-disposition"]) == ("a/b", "€")
+    for method, query in (("GET", "response-expires=%0D%0AA:b"), ("PUT", "x-amz-meta-a=%0AA:b"), ("PUT", "x-amz-meta-%0AA=b")):
+        assert (await play.s3(method, f"/box/k?{query}")).error == (400, "InvalidArgument")
+    assert (await play.s3("PUT", "/box/k", headers={"x-amz-meta-a": "x" * 2048})).error == (400, "MetadataTooLarge")
+
+
+@s3_story()
+async def test_what_is_left_out_gets_501_and_changes_nothing(play):
+    await play.ok("PUT", "/box/k?x-id=PutObject", b"kept", {"x-amz-acl": "private", "x-amz-storage-class": "STANDARD"})
+    for method in ("GET", "PUT", "POST", "DELETE"):
+        for target in ("/box?policy", "/box?lifecycle", "/box/k?acl", "/box/k?tagging", "/box/k?versionId=3", "/box/k?future"):
+            assert (await play.s3(method, target)).error == (501, "NotImplemented"), (method, target)
+    for name in ("acl", "storage-class", "server-side-encryption", "tagging", "write-offset-bytes", "checksum-xxhash3", "future"):
+        assert (await play.s3("PUT", "/box/k", headers={f"x-amz-{name}": "other"})).status == 501
+        assert (await play.s3("PUT", f"/box/k?x-amz-{name}=other")).status == 501
+    assert (await play.s3("PUT", "/box?versioning")).status == 501
+    assert (await play.s3("PUT", "/box/k?partNumber=1")).status == 501
+    assert (await play.s3("DELETE", "/box/k", headers={"If-Unmodified-Since": PAST})).status == 501
+    assert (await play.s3("POST", "/box?delete", b"<Delete><Object><Key>k</Key><Size>1</Size></Object></Delete>")).status == 501
+    assert await play.get("/box/k") == b"kept"
+
+
+@s3_story()
+async def test_a_key_that_does_not_fit_the_tree_is_rejected(play):
+    await play.ok("PUT", "/box/a/b")
+    for key in ("/a", "x//y", "x/../y", "%2E", "%00", "%FF", "x" * 256, ".snapshot/x", "dir/"):
+        assert (await play.s3("PUT", f"/box/{key}", b"x")).status == 400, key
+    for key in ("a", "a/b/c"):
+        assert (await play.s3("PUT", f"/box/{key}", b"x")).status == 409
+    for target in ("//k", "/box%2Fa/k", "/../k"):
+        assert (await play.s3("PUT", target, b"x")).status in (400, 404)
+    assert (await play.ok("GET", "/box")).all("Key") == ["a/b"]
