@@ -30,6 +30,7 @@ class SmallMachine(FilesStateMachine):
 
 class SmallService(FileService):
     SIZES = IoSizes(piece=1024, pack_piece=512, packet=2048, stride=2048, streaming_threshold=2048, pack=16 << 10, waste=1024)
+    PART_BYTES_MIN = 100
     PIN_LIMIT_S = 100
 
 
@@ -90,6 +91,7 @@ class Exchange(asyncio.Protocol):
     def __init__(self):
         self.transport, self._http = None, h11.Connection(h11.CLIENT)
         self._status, self._body = 0, b""
+        self.headers = {}
         self.done = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport):
@@ -100,6 +102,7 @@ class Exchange(asyncio.Protocol):
         while not self.done.done() and (event := self._http.next_event()) is not h11.NEED_DATA:
             if isinstance(event, h11.Response):
                 self._status = event.status_code
+                self.headers = {name.decode(): value.decode() for name, value in event.headers}
             elif isinstance(event, h11.Data):
                 self._body += event.data
             elif isinstance(event, h11.EndOfMessage):

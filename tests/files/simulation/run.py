@@ -38,6 +38,7 @@ async def depose(run, host, for_s):
 class Run(ServiceRun):
     SERVICE = SmallFiles
     CLUSTER = FilesCluster
+    USER = User
     FAULTS = {**FAULTS, "rot": rot, "more rot": rot, "wipe": wipe, "wipe again": wipe, "slow disk": slow_disk}
     FAULTS |= {"depose": depose, "depose again": depose}
     GAP_S = 1.5
@@ -61,7 +62,7 @@ class Run(ServiceRun):
 
         async def user(ports):
             number = len(self.users)
-            self.users.append(User(self, self.client(ports, f"client {number}", (1, 3, 10)[number % 3]), number))
+            self.users.append(self.USER(self, self.client(ports, f"client {number}", (1, 3, 10)[number % 3]), number))
             await self.users[-1].work()
 
         async def witness(ports):

@@ -14,11 +14,12 @@ DATED = "sYYYYMMDD-HHMMSS.mmm"  # a snapshot that was given no name
 DIFFERENCES = {  # by reason: our status for each number
     "an empty name is none": {7: 200},
     "parameters count in any case, as Hadoop's manual says": {14: 200, 134: 200},
-    "there are no web pages": {21: 404, 23: 404},
+    "there are no web pages": {21: 404, 23: 403},
     "one port serves both steps": {64: 200, 66: 307},
     "a file is truncated at once": {104: 200, 105: 200, 106: 200, 107: 200},
     "blocks are on other nodes": {145: 200, 147: 200},
     "no tokens, storage policies or erasure coding": {220: 400, 245: 400, 246: 400, 247: 200, 249: 400},
+    "S3 keys have colons": {262: 200},
     "control characters in names would reach terminals": {263: 400, 271: 200},
 }
 

@@ -105,7 +105,7 @@ class MultipartOps:
     def check_part(self, by: Caller, path: str, upload: str, number: int, space: int) -> ResolvedPath:
         """Check that the caller may store a part that takes `space` bytes with its replicas, and return its resolved path."""
         part = self.resolve(*self.find(by, path, upload)[0].names, part_name(number))
-        self._objects.check_bucket_quota(self._objects.resolve(by, path), space - usage(part.node).space)
+        self._objects.check_bucket_quota(self._objects.resolve(by, path), space - usage(part.node).space, part.node is None)
         return part
 
     def completed(self, by: Caller, path: str, upload: str, etag: str) -> stored.ObjectMetadata | None:

@@ -137,12 +137,13 @@ class ObjectOps:
         self.check_condition(condition, self.object_at(resolved, path), path)
         return resolved
 
-    def check_bucket_quota(self, resolved: ResolvedPath, space: int) -> None:
-        """Check that the bucket of `resolved` can take `space` more bytes, besides the parts of its unfinished uploads."""
-        if space > 0 and UPLOADS in self._tree.directories:
+    def check_bucket_quota(self, resolved: ResolvedPath, space: int, names: int = 0) -> None:
+        """Check that the bucket of `resolved` can take more bytes and names, besides the parts of its unfinished uploads."""
+        if UPLOADS in self._tree.directories:
+            parts = usage(self._tree.resolve(resolved.names[:1], UPLOADS).node)
             bucket = ResolvedPath(resolved.names)
             bucket.directories = resolved.directories[:2]
-            checks.check_quotas(bucket, 0, space + usage(self._tree.resolve(resolved.names[:1], UPLOADS).node).space)
+            checks.check_quotas(bucket, names + parts.files if names else 0, space + parts.space if space > 0 else 0)
 
     def content_of(self, change: PutObject | PutPart) -> bytes:
         """Return the extents that a change stores: its own, which must be durable, or those of the file that it copies."""

@@ -11,8 +11,8 @@ from loggos.files.limits import PATH_CHARS_MAX, PATH_DEPTH_MAX
 
 SNAPSHOTS: Final = ".snapshot"
 RESERVED: Final = ".reserved"
-_INVALID: Final = re.compile(r"[:\x00-\x1f\x7f-\x9f]|/\.{0,2}/|/\.\.?\Z")
-_NEVER_FOUND: Final = re.compile(r"[:\x01-\x1f\x7f-\x9f]")  # excludes NUL, which terminates the name in a directory entry
+_INVALID: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]|/\.{0,2}/|/\.\.?\Z")
+_NEVER_FOUND: Final = re.compile(r"[\x01-\x1f\x7f-\x9f]")  # excludes NUL, which terminates the name in a directory entry
 
 
 def validate(path: str) -> str:

@@ -9,10 +9,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from loggos.base.polling import poll_until
+from loggos.files.blocks import extents
 from loggos.files.commands import AbortMultipart, BeginMultipart, Caller, CompleteMultipart, Condition, PutPart
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import LISTING_ENTRIES, PARTS_MAX
+from loggos.files.limits import LISTING_ENTRIES, PARTS_MAX, REREPLICATION_WAIT_MS
 from loggos.files.namespace import checks, multipart_ops, traversal
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.namespace.inodes import Inode
@@ -121,7 +123,21 @@ class MultipartUploads:
         metadata = replace(source.copy_metadata((), digests), etag=etag)
         shared = source.copy_source(start, end)
         change = PutPart(by, keys.key_path(bucket, key), upload_id, number, self._store.creation, metadata, b"", shared)
-        return Copied(etag, await self._store.submit(change))
+        copied = Copied(etag, await self._store.submit(change))
+        if source.file.replication < change.creation.replication:
+            await self._wait_for_replicas(extents.subrange(source.file.extents, start, end), change.creation.replication)
+        return copied
+
+    async def _wait_for_replicas(self, content: bytes, replication: int) -> None:
+        """Wait until blocks that were written with a lower replication factor are as durable as an uploaded part's."""
+        pipelines = self._files.pipelines
+
+        def is_durable() -> bool:
+            blocks = [self._files.machine.blocks.all.get(block) for block, _, _ in extents.unpack(content)]
+            return all(block is None or len(block.holders) >= pipelines.min_replicas(replication) for block in blocks)
+
+        if not await poll_until(is_durable, REREPLICATION_WAIT_MS / 1000):
+            raise pipelines.not_enough_nodes(replication)
 
     async def parts(
         self, by: Caller, bucket: str, key: str, upload_id: str, after: int = 0, limit: int = LISTING_ENTRIES

@@ -68,7 +68,7 @@ class ObjectInfo:
 
     @property
     def parts(self) -> list[Part]:
-        """The parts that the object was uploaded in, or none if it was uploaded whole or has been changed since."""
+        """The parts that the object was uploaded in, or none if it was uploaded whole, copied, or has been changed since."""
         return msgspec.msgpack.decode(self._metadata.parts, type=list[Part]) if self._metadata.parts else []
 
     def copy_source(self, start: int, end: int) -> CopySource | None:
@@ -79,7 +79,7 @@ class ObjectInfo:
         """Return the metadata of a copy. It has this object's ETag, and also its checksum unless `digests` is given."""
         sources = stored.copy_sources([*self._metadata.copied_from, self.path])
         if digests is None:
-            return ObjectMetadata(self.etag, headers, self.algorithm, self.checksum, sources, parts=self._metadata.parts)
+            return ObjectMetadata(self.etag, headers, self.algorithm, self.checksum, sources)
         return ObjectMetadata(digests.md5 or self.etag, headers, digests.algorithm, digests.checksum, sources)
 
 

@@ -39,7 +39,7 @@ def read_entries(clients: Clients, folder: str, prefix: str, after: str) -> list
     api = clients.files.api
     listing = api.get("LISTSTATUS_BATCH", folder, startafter=after or prefix or None, limit=PAGE_ROWS + 1)
     entries = [each for each in listing["partialListing"]["FileStatuses"]["FileStatus"] if each["pathSuffix"].startswith(prefix)]
-    if not after and prefix not in ("", ".", "..") and ":" not in prefix:  # the cursor has skipped the entry of that very name
+    if not after and prefix not in ("", ".", ".."):  # the cursor has skipped the entry of that very name
         with suppress(FileNotFoundError, PermissionError):
             entries.insert(0, {**api.status(absolute(prefix, folder)), "pathSuffix": prefix})
     return entries
