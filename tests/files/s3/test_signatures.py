@@ -79,6 +79,12 @@ def test_a_changed_request_is_rejected(signer, before, after):
     assert verdict(signed(signer).replace(before, after)) in ("SignatureDoesNotMatch", "AccessDenied")
 
 
+@each_signer
+def test_a_signed_digest_cannot_be_left_out(signer):
+    head = signed(signer, headers=[("Content-MD5", "abc")])
+    assert (verdict(head), verdict(head.replace("\r\nContent-MD5: abc", ""))) == ("ok", "SignatureDoesNotMatch")
+
+
 def test_clock_skew_and_expiry():
     skewed = "RequestTimeTooSkewed"
     assert [verdict(signed("header"), s) for s in (-1600, -200, 200, 901)] == [skewed, "ok", "ok", skewed]

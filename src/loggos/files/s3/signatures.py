@@ -247,12 +247,12 @@ def _parse_v2_url(
     key_id, value, expires = _required(parameters, _V2_URL, 403, "AccessDenied")
     _check_not_expired(int(expires) if _SECONDS.fullmatch(expires) else 0, now_s)
     # Signers repeat headers in the query. The copies must agree, or the one that is not verified could take effect.
-    fields: dict[str, str] = {}
+    fields = {name: headers.get(name, "") for name in ("content-md5", "content-type")}
     for name, text in (*headers.items(), *[(name.lower(), text.strip(" \t")) for name, text in query]):
-        is_signed = name.startswith("x-amz-") or name in ("content-md5", "content-type")
+        is_signed = name.startswith("x-amz-") or name in fields
         if is_signed and (fields.setdefault(name, text) != text or "\n" in name + text or ":" in name):
             raise S3Error(403, "SignatureDoesNotMatch", f"The request's {name!r} is not the one that was signed: send that one")
-    lines = [method, fields.get("content-md5", ""), fields.get("content-type", ""), expires]
+    lines = [method, fields["content-md5"], fields["content-type"], expires]
     lines += [f"{name}:{text}" for name, text in sorted(fields.items()) if name.startswith("x-amz-")]
     signed = sorted([pair for pair in query if _V2_SIGNED_PARAMETERS.fullmatch(pair[0])], key=lambda pair: pair[0])
     resource = "?" * bool(signed) + "&".join([f"{name}={text}" if text else name for name, text in signed])
