@@ -6,6 +6,8 @@ import shlex
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from loggos.protocols.s3_variables import s3_variables
+
 _REGION: Final = "us-east-1"  # The cluster accepts any, but clients want one.
 
 
@@ -36,15 +38,7 @@ def _exports(usage: str, **variables: str) -> str:
 
 
 def _aws(access: S3Access) -> str:
-    exports = _exports(
-        "aws s3 ls",
-        AWS_ENDPOINT_URL=access.endpoint,
-        AWS_ENDPOINT_URL_S3=access.endpoint,  # or a value from another account would take precedence
-        AWS_DEFAULT_REGION=_REGION,
-        AWS_ACCESS_KEY_ID=access.key_id,
-        AWS_SECRET_ACCESS_KEY=access.secret,
-        AWS_CA_BUNDLE=access.ca_file,
-    )
+    exports = _exports("aws s3 ls", **s3_variables(access.endpoint, access.key_id, access.secret), AWS_CA_BUNDLE=access.ca_file)
     return f"{exports}\nunset AWS_SESSION_TOKEN"
 
 
