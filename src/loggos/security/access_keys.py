@@ -140,7 +140,7 @@ class AccessKeys:
         """Yield the id of each key that one of the later `keys` has sealed, with its secret sealed by the first."""
         for tag in sorted(tag for tag in self._by_sealing_key.counts() if has_former_key(tag, keys)):
             for key_id in self._by_sealing_key.of(tag):
-                with suppress(ConfigError):  # it is damaged, which its clients are told
+                with suppress(ConfigError):  # it is damaged, which a sign-in reports
                     yield key_id, seal_secret(key_id, self.table[key_id].secret(keys), keys, random_bytes)
 
     def forget_user(self, name: str) -> None:

@@ -90,7 +90,7 @@ class SecurityNodeService(NodeService):
     async def reseal(self) -> None:
         """Encrypt with the current key the access keys from an earlier CA, if all nodes have that key."""
         while self.tls is not None and len(self.tls.secrets.authorities()) == 1:
-            resealed = self.machine.access_keys.resealed(self.tls.secrets.sealing_keys(), self._context.env.entropy.token)
+            resealed = self.access.users.access_keys.resealed(self.tls.secrets.sealing_keys(), self._context.env.entropy.token)
             if not (batch := tuple(islice(resealed, _RESEALED_KEYS_MAX))):
                 return
             await self._proposer.propose(ResealAccessKeys(batch))
