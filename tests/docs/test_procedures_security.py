@@ -61,6 +61,11 @@ def test_users_get_and_lose_their_grants(site):
     for cell in re.findall(r"^\| \w+ \| (`.*?) \|", section(PAGE, "Stock clients"), re.M):
         for client in re.findall(r"`([\w-]+)`", cell):
             laptop.run(printed("loggos client-config CLIENT", CLIENT=client) + f" --profile alice.profile > {client}.txt")
+    laptop.run(printed("loggos grant alice files /photos"))
+    settings = laptop.run(printed("loggos client-config boto3") + " --profile alice.profile")
+    key_id = re.search(r"LGAK\w+", laptop.run(printed("loggos access-key create")))[0]
+    laptop.run(printed("loggos access-key revoke ID", ID=key_id))
+    assert re.findall(r"LGAK\w+", laptop.run(printed("loggos access-key ls"))) == re.findall(r"LGAK\w+", settings)
     listing = "curl -fsS --config curl.txt 'https://10.0.0.2:9870/webhdfs/v1/data?op=LISTSTATUS'"
     laptop.run(listing)
     laptop.run(printed("loggos user rm alice"))

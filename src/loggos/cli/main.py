@@ -14,6 +14,7 @@ import sys
 from collections.abc import Sequence
 from difflib import get_close_matches
 from importlib import import_module
+from textwrap import TextWrapper
 from typing import Annotated, Any, Final
 
 import typer
@@ -97,7 +98,8 @@ def _overview(commands: Sequence[Command]) -> str:
     for command in commands:
         tasks.setdefault(f"{command.panel}:", []).append(command.name)
     width = max(map(len, tasks))
-    return _OVERVIEW.format("\n".join(f"  {task:<{width}}  {' '.join(names)}" for task, names in tasks.items()))
+    wrapper = TextWrapper(80, subsequent_indent=" " * (width + 4), break_on_hyphens=False)
+    return _OVERVIEW.format("\n".join(wrapper.fill(f"  {task:<{width}}  {' '.join(names)}") for task, names in tasks.items()))
 
 
 def _root(version: Annotated[bool, typer.Option("--version", help="Print the version and exit.")] = False) -> None:
