@@ -17,7 +17,7 @@ from loggos.base.errors import ConfigError
 from loggos.host.loop import run
 from loggos.host.network import HostNetwork
 from loggos.host.secure_network import NODE_HANDSHAKES_MAX, HandshakeQueue, SecureNetwork
-from loggos.host.tls import TlsConnection
+from loggos.host.tls import HANDSHAKE_BYTES_MAX, TlsConnection
 from loggos.security.certificates import create_authority, issue_certificate
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import CLUSTER_SERVER_NAME, NodeContexts, OperatorCertificate, client_context
@@ -296,6 +296,22 @@ def test_a_protocol_that_fails_on_its_first_input_loses_only_its_connection(tmp_
 
     run(main)
     assert "unexpected input" in caplog.text
+
+
+def test_an_upload_may_arrive_while_the_end_of_its_handshake_waits_in_the_queue(tmp_path):
+    wire = Wire(tmp_path, Echo())
+    wire.server.advance_handshake()
+    wire.client.do_handshake()
+    for _ in range(HANDSHAKE_BYTES_MAX // 4096):
+        wire.client.write(b"body" * 1024)
+    wire.server.data_received(wire.to_server.read())
+    assert not wire.is_aborted and wire.client.read(4) == b"body"
+
+
+def test_input_before_the_servers_hello_is_bounded(tmp_path):
+    wire = Wire(tmp_path, Echo())
+    wire.server.data_received(bytes(HANDSHAKE_BYTES_MAX))
+    assert wire.is_aborted and not wire.to_client.pending
 
 
 def test_input_after_the_end_is_not_kept(tmp_path):

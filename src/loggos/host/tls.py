@@ -140,7 +140,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         if not self.is_handshaking:
             self._deliver_all()
         elif len(self._input) > HANDSHAKE_BYTES_MAX:
-            self.socket.abort()
+            if self._has_sent_hello:  # In TLS 1.3, an upload may follow the client's last handshake message at once.
+                self.advance_handshake()
+            if self.is_handshaking:
+                self.socket.abort()
         else:
             self.handshake_needed()
 
