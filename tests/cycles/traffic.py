@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import io
 import socket
 import ssl
 import struct
@@ -10,6 +11,7 @@ import uuid
 from contextlib import closing, suppress
 
 import msgspec
+import urllib3
 from confluent_kafka import Consumer, Producer
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
@@ -24,6 +26,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.client.transport import open_connection
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.four_letter import KNOWN
+from loggos.files.s3.router import ROUTES as S3_ROUTES
 from loggos.files.webhdfs.router import OPERATIONS
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.session import BackupSession
@@ -31,6 +34,7 @@ from loggos.operations.backup.take_backup import take_backup
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
 from loggos.protocols.kafka.schema import requests
 from loggos.security.basic_auth import format_basic
+from tests.files.s3.kit import boto_client, example_request, signed_headers
 from tests.security.test_console_rights import COMMAND_CALLERS, PAGE_CALLERS
 
 DEADLINE_S = 120
@@ -195,6 +199,32 @@ def webhdfs(node):
             port.http(method, target(path, op))
 
 
+def s3(node):
+    port = Port(node.s3, node.profile)
+    bucket = unique()
+    key = (process_user(), "secret")
+    if node.profile:
+        created = AdminClient(node.profile.consoles, node.profile).call("access-keys/create")
+        key = (created["access_key_id"], created["secret_access_key"])
+    with closing(boto_client(node.s3, *key, node.profile and str(node.folder / "data/secrets/node1/ca.pem"))) as client:
+        client.create_bucket(Bucket=bucket)
+        client.upload_fileobj(io.BytesIO(LARGE), bucket, "large")
+        client.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": ".."}, {"Key": "large", "ETag": "other"}]})
+        form = client.generate_presigned_post(bucket, "key")["fields"]
+    body, content_type = urllib3.encode_multipart_formdata({**form, "file": "x"})
+    port.headers = {"Content-Type": content_type}
+    assert port.http("POST", f"/{bucket}", body) == 204
+    for method, size in (("GET", 0), ("PUT", 10), ("PUT", 3 << 20)):
+        port.headers = signed_headers(method, f"{node.s3}/{bucket}/large", {}, *key)
+        port.drop_http(f"{method} /{bucket}/large", "x" * size, size, reads=not size)
+    port.http("GET", "/not-signed")
+    for route in sorted([*S3_ROUTES, "OPTIONS /bucket"], key=lambda each: each.startswith("DELETE")):
+        for name, body in ((bucket, b"<"), (bucket, b"<a>" * 9), ("missing", b"")):
+            method, target, headers = example_request(route, name)
+            port.headers = signed_headers(method, node.s3 + target, headers, *key)
+            assert port.http(method, target, body, Origin=node.s3) < 500
+
+
 def admin_api(node):
     port = Port(node.console, node.profile)
     port.send_garbage()
@@ -269,4 +299,4 @@ UPSTREAM = {
     "/cut": b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut",
     "/upgrade": b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n",
 }
-KINDS = (zookeeper, kafka, webhdfs, backup, admin_api, fleet_api, other_nodes, proxy)
+KINDS = (zookeeper, kafka, webhdfs, s3, backup, admin_api, fleet_api, other_nodes, proxy)

@@ -24,6 +24,23 @@ def boto_client(endpoint, key, secret="secret", verify=None, token=None, **confi
     return boto3.client("s3", "us-east-1", endpoint_url=endpoint, verify=verify, config=config, **credentials)
 
 
+def signed_headers(method, url, headers, key, secret):
+    """The headers of a request whose body is not signed."""
+    from botocore.auth import SigV4Auth
+    from botocore.awsrequest import AWSRequest
+    from botocore.credentials import Credentials
+
+    request = AWSRequest(method, url, {"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD", **headers})
+    SigV4Auth(Credentials(key, secret), "s3", "us-east-1").add_auth(request)
+    return dict(request.headers)
+
+
+def example_request(route, bucket):
+    """The method, target and headers of a request for a row of the routing table."""
+    method, target, *is_copy = route.split()
+    return method, target.replace("bucket", bucket), {"x-amz-copy-source": f"{bucket}/large"} if is_copy else {}
+
+
 class Reply(NamedTuple):
     status: int
     headers: dict

@@ -1,4 +1,4 @@
-"""The operations as boto3 sends and parses them, on a real node."""
+"""The operations as boto3 sends and parses them, on a secured node."""
 
 import io
 
@@ -6,23 +6,39 @@ import pytest
 import requests
 from botocore.exceptions import ClientError
 
-from loggos.base.users import process_user
-from loggos.testing import start_cluster
-from tests.files.s3.kit import boto_client
+from loggos.files.s3.router import ROUTES
+from loggos.security.grants import Operation, ResourceType
+from tests.files.s3.kit import boto_client, example_request, signed_headers
 from tests.files.s3.test_bodies import crc32
 from tests.files.simulation.play import data
+from tests.security.secured import secured_cluster
 
 pytestmark = pytest.mark.process
 LARGE = data(9 << 20)
 
 
 @pytest.fixture(scope="module")
-def s3():
-    with start_cluster(files=True) as cluster:
-        client = boto_client(cluster.s3[0], process_user())
-        client.create_bucket(Bucket="box")
-        yield client
-        client.close()
+def cluster(tmp_path_factory):
+    with secured_cluster(tmp_path_factory.mktemp("s3") / "data") as cluster:
+        yield cluster
+
+
+def key_of(cluster, user, *grants):
+    cluster.add_user(user, *[(operation, ResourceType.FILE, path) for operation, path in grants])
+    key = cluster.api.call("access-keys/create", user=user)
+    return key["access_key_id"], key["secret_access_key"]
+
+
+@pytest.fixture(scope="module")
+def s3(cluster):
+    client = boto_client(cluster.nodes[0]["s3"], *key_of(cluster, "owner", (Operation.ALL, "/")), cluster.ca_file)
+    client.create_bucket(Bucket="box")
+    yield client
+    client.close()
+
+
+def send(cluster, method, target, **options):
+    return requests.request(method, cluster.nodes[0]["s3"] + target, verify=cluster.ca_file, timeout=60, **options)
 
 
 def read(s3, key, **options):
@@ -51,6 +67,7 @@ def test_managed_transfers_and_copies(s3):
     assert downloaded.getvalue() == LARGE and read(s3, "large", PartNumber=2) == LARGE[8 << 20 :]
     head = s3.head_object(Bucket="box", Key="copy", ChecksumMode="ENABLED")
     assert (head["Metadata"], head["ChecksumType"]) == ({"a": "b"}, "COMPOSITE")
+    assert s3.get_object_tagging(Bucket="box", Key="large")["TagSet"] == []
     attributes = s3.get_object_attributes(Bucket="box", Key="large", ObjectAttributes=["ObjectParts"])
     assert [part["Size"] for part in attributes["ObjectParts"]["Parts"]] == [8 << 20, 1 << 20]
     with pytest.raises(ClientError, match="PreconditionFailed"):
@@ -71,8 +88,52 @@ def test_the_checksums_of_uploaded_and_copied_parts_combine(s3):
     assert read(s3, "joined") == LARGE + b"12"
 
 
-def test_presigned_urls_and_forms(s3):
-    form = s3.generate_presigned_post("box", "up/${filename}")
-    assert requests.post(form["url"], form["fields"], files={"file": ("a.txt", LARGE)}, timeout=60).status_code == 204
-    url = s3.generate_presigned_url("get_object", {"Bucket": "box", "Key": "up/a.txt"})
-    assert requests.get(url, timeout=60).content == LARGE
+@pytest.mark.parametrize("version", ["s3", "s3v4"])
+def test_presigned_urls_and_forms_work_from_any_site_and_under_any_host_name(cluster, s3, version):
+    public = "https://files.shop.test"  # only signed, and never connected to
+    signer = boto_client(public, *key_of(cluster, version, (Operation.ALL, "/box")), signature_version=version)
+    browser = {"Host": "files.shop.test", "Origin": "https://other.test", "Sec-Fetch-Site": "cross-site"}
+    fields = signer.generate_presigned_post("box", "up/${filename}")["fields"]
+    assert send(cluster, "POST", "/box", data=fields, files={"file": (version, LARGE)}, headers=browser).status_code == 204
+    url = signer.generate_presigned_url("get_object", {"Bucket": "box", "Key": f"up/{version}"})
+    response = send(cluster, "GET", url.removeprefix(public), headers=browser)
+    assert response.content == LARGE and "Access-Control-Allow-Origin" not in response.headers
+
+
+def test_each_operation_needs_its_right(cluster, s3):
+    def admitted(key):
+        for name, route in ROUTES.items():
+            method, target, headers = example_request(name, "box")
+            headers = signed_headers(method, cluster.nodes[0]["s3"] + target, headers, *key)
+            if route.name != "PostObject" and send(cluster, method, target, headers=headers).status_code != 403:
+                yield route.name
+
+    assert set(admitted(key_of(cluster, "stranger", (Operation.ALL, "/other")))) == {"ListBuckets"}
+    reads = {route.name for name, route in ROUTES.items() if name.startswith(("GET", "HEAD"))} - {"ListParts"}
+    assert set(admitted(key_of(cluster, "reader", (Operation.READ, "/box")))) == {*reads, "DeleteObjects"}
+
+
+def test_rights_apply_to_each_key_that_a_request_names(cluster, s3):
+    s3.put_object(Bucket="box", Key="secret")
+    key = key_of(cluster, "limited", (Operation.ALL, "/box/own"), (Operation.CREATE, "/box/inbox"))
+    limited = boto_client(cluster.nodes[0]["s3"], *key, cluster.ca_file)
+    limited.put_object(Bucket="box", Key="inbox/k", IfNoneMatch="*")
+    with pytest.raises(ClientError, match="AccessDenied"):
+        limited.put_object(Bucket="box", Key="inbox/k")
+    for source, code in (("box/secret", "AccessDenied"), ("box/own/../secret", "InvalidArgument")):
+        with pytest.raises(ClientError, match=code):
+            limited.copy_object(Bucket="box", Key="own/k", CopySource=source)
+    result = limited.delete_objects(Bucket="box", Delete={"Objects": [{"Key": "own/k"}, {"Key": "secret"}]})
+    assert [(each["Key"], each["Code"]) for each in result["Errors"]] == [("secret", "AccessDenied")]
+    fields = limited.generate_presigned_post("box", "secret")["fields"]
+    assert send(cluster, "POST", "/box", data=fields, files={"file": b"x"}).status_code == 403
+    assert read(s3, "secret") == b""
+
+
+def test_requests_and_errors_are_counted(cluster, s3):
+    with pytest.raises(ClientError, match="NoSuchKey"):
+        read(s3, "missing")
+    url = f"https://{cluster.nodes[0]['console'].rpartition('/')[2]}/metrics"
+    text = requests.get(url, auth=(cluster.admin.user, cluster.admin.secret), verify=cluster.ca_file, timeout=60).text
+    assert 'loggos_files_s3_requests_total{op="GetObject"}' in text
+    assert 'loggos_files_s3_request_errors_total{code="NoSuchKey"}' in text

@@ -1,7 +1,11 @@
 """Ranges, conditions, headers, and what S3 requests are rejected."""
 
+import asyncio
+
 from tests.files.s3.kit import s3_story
 from tests.files.s3.test_bodies import crc32
+from tests.files.test_http import statuses
+from tests.files.test_planned_stops import shut_down
 
 PAST = "Sat, 29 Oct 1960 19:43:31 GMT"
 
@@ -62,11 +66,12 @@ async def test_headers_are_stored_and_overridden_but_never_injected(play):
 async def test_what_is_left_out_gets_501_and_changes_nothing(play):
     await play.ok("PUT", "/box/k?x-id=PutObject", b"kept", {"x-amz-acl": "private", "x-amz-storage-class": "STANDARD"})
     for method in ("GET", "PUT", "POST", "DELETE"):
-        for target in ("/box?policy", "/box?lifecycle", "/box/k?acl", "/box/k?tagging", "/box/k?versionId=3", "/box/k?future"):
+        for target in ("/box?policy", "/box?lifecycle", "/box/k?acl", "/box?tagging", "/box/k?versionId=3", "/box/k?future"):
             assert (await play.s3(method, target)).error == (501, "NotImplemented"), (method, target)
     for name in ("acl", "storage-class", "server-side-encryption", "tagging", "write-offset-bytes", "checksum-xxhash3", "future"):
         assert (await play.s3("PUT", "/box/k", headers={f"x-amz-{name}": "other"})).status == 501
         assert (await play.s3("PUT", f"/box/k?x-amz-{name}=other")).status == 501
+    assert (await play.s3("PUT", "/box/k?tagging")).status == 501
     assert (await play.s3("PUT", "/box?versioning")).status == 501
     assert (await play.s3("PUT", "/box/k?partNumber=1")).status == 501
     assert (await play.s3("DELETE", "/box/k", headers={"If-Unmodified-Since": PAST})).status == 501
@@ -84,3 +89,11 @@ async def test_a_key_that_does_not_fit_the_tree_is_rejected(play):
     for target in ("//k", "/box%2Fa/k", "/../k"):
         assert (await play.s3("PUT", target, b"x")).status in (400, 404)
     assert (await play.ok("GET", "/box")).all("Key") == ["a/b"]
+
+
+@s3_story()
+async def test_an_upload_finishes_while_its_node_stops(play):
+    upload = asyncio.ensure_future(play.exchange(play.head_of("PUT", "/box/k", 20_000), *[bytes(20)] * 1000))
+    await asyncio.sleep(0.5)
+    await shut_down(play, 1)
+    assert statuses(await upload) == [200]

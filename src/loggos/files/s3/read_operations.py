@@ -111,10 +111,17 @@ async def get_attributes(call: S3Call) -> HttpResponse:
     return response._replace(headers=f"Last-Modified: {http_headers.date(info.modified_ms // 1000)}\r\n")
 
 
+async def get_tags(call: S3Call) -> HttpResponse:
+    """GetObjectTagging. No object has tags, but the AWS CLI asks for them before it copies a large one."""
+    await call.store.stat(call.who.by, call.bucket, call.key)
+    return document("Tagging", element("TagSet"))
+
+
 _GET: Final = ("partNumber", *_OVERRIDES, *http_headers.CONDITIONS)
 _ATTRIBUTES: Final = ("x-amz-object-attributes", "x-amz-max-parts", "x-amz-part-number-marker")
 ROUTES: Routes = {
     "GET /bucket/key": Route("GetObject", get_object, (Operation.READ,), _GET),
     "HEAD /bucket/key": Route("HeadObject", get_object, (Operation.READ,), _GET),
+    "GET /bucket/key?tagging": Route("GetObjectTagging", get_tags, (Operation.READ,)),
     "GET /bucket/key?attributes": Route("GetObjectAttributes", get_attributes, (Operation.READ,), _ATTRIBUTES),
 }
