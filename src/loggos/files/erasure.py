@@ -23,6 +23,7 @@ from loggos.files.limits import RECONCILE_INTERVAL_MS
 from loggos.files.maintenance.compaction import evacuate
 from loggos.files.namespace import paths, traversal
 from loggos.files.namespace.inodes import Directory, File, Inode, value_of
+from loggos.files.objects.erasure import ErasedFiles, abort_uploads, parts
 from loggos.files.service import FileService
 from loggos.files.store import block_format
 from loggos.files.store.block_store import DIRECTORY
@@ -41,13 +42,15 @@ class Deletion(NamedTuple):
     """The result of deleting a file from the trash in order to erase it.
 
     `deleted` are the removed paths, and `in_snapshots` are the paths at which snapshots still keep the file. `maybe_in_snapshots`
-    are paths of the other deleted files that snapshots keep. Any of them may be this file before it was renamed.
+    are paths of the other deleted files that snapshots keep. Any of them may be this file before it was renamed. `copies` names
+    the files and uploads to which S3 has copied its bytes.
     """
 
     deleted: list[str]
     problems: list[str]
     in_snapshots: list[str]
     maybe_in_snapshots: list[str]
+    copies: list[str]
 
 
 def _matches(pattern: _Pattern, names: Sequence[str]) -> bool:
@@ -130,34 +133,50 @@ class FileEraser:
                         yield found
 
     async def delete_from_trash(self, path: str) -> Deletion:
-        """Delete the copies of `path` from all trash directories, and report the snapshots that still keep the file.
+        """Delete the copies of `path` from all trash directories, abort its uploads, and report what still keeps the file.
 
         If it raises FilesError, nothing was changed.
         """
         files = self._files
         tree = self._machine.tree
         copies = await self.find_in_trash(path)
-        ids: set[int] = set()
-        for copy, top in copies.items() if len(self._machine.snapshots.all) else ():
-            ids |= {node.id async for _, node in paced(traversal.descendants(tree, copy, top)) if isinstance(node, File)}
+        erased = ErasedFiles(paths.validate(path))
+        for copy, top in copies.items():
+            async for _, node in paced(traversal.descendants(tree, copy, top)):
+                if isinstance(node, File):
+                    erased.add(node)
         deleted = []
-        problems = []
+        problems = await abort_uploads(files, erased.path)
         for copy in copies:
             try:
                 if await files.sender.submit(Delete(files.superuser, copy, recursive=True)):
                     deleted.append(copy)
             except FilesError as error:
                 problems.append(f"{copy} cannot be deleted: {error.reason}")
-        names = paths.split(paths.validate(path))
+        names = paths.split(erased.path)
         if not problems and [each async for each in self._find("/", tree.root, _trash_pattern(names))]:
             problems.append("the trash changed during the erasure, and still has a copy")
         pending = [directory.key for directory in tree.deleted]
         if not await poll_until(lambda: not pending or not len(tree.deleted), WAIT_S):
             problems.append("the files of deleted directories are still being freed")
-        in_snapshots = await self._find_in_snapshots(names, ids)
+        in_snapshots = await self._find_in_snapshots(names, erased.ids)
         kept = paced(await self._deleted_in_snapshots())
         others = [each async for each in kept if not any(paths.is_within(each, named) for named in in_snapshots)]
-        return Deletion(deleted, problems, in_snapshots, others)
+        return Deletion(deleted, problems, in_snapshots, others, await self._find_copies(erased))
+
+    async def _find_copies(self, erased: ErasedFiles) -> list[str]:
+        """Name the files and uploads that are copies of the erased files. Paths are searched only if there are any."""
+        tree = self._machine.tree
+        left = {file.id async for file in self._all_files() if erased.is_copy(file)}
+        if not left:
+            return []
+        found = {part.id: upload async for upload, part in parts(self._machine) if part.id in left}
+        for root, top in [("/", tree.root), *[(root, top) async for _, root, top in self._snapshots()]]:
+            left -= found.keys()
+            async for path, node in paced(traversal.descendants(tree, root, top) if left else ()):
+                if node.id in left and isinstance(node, File) and erased.is_copy(node):
+                    found[node.id] = path
+        return list(dict.fromkeys(found.values())) or ["a file that was moved or deleted during the erasure"]
 
     async def _find_in_snapshots(self, names: Sequence[str], ids: Collection[int]) -> list[str]:
         """Return the paths at which snapshots still keep a file that is being erased.

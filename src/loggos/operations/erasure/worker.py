@@ -148,6 +148,8 @@ class ErasureWorker(BaseLogListener):
         remains = [Remnant("trash", problem) for problem in deletion.problems[:PROBLEMS_NAMED_MAX]]
         for path in deletion.in_snapshots:
             remains.append(Remnant("snapshot", f"{path} is in a snapshot: delete that with `loggos fs snapshot rm`"))
+        for copy in deletion.copies[:PROBLEMS_NAMED_MAX]:
+            remains.append(Remnant("copy", f"{copy} has the same bytes, through an S3 copy: delete it, and erase its path too"))
         if others := deletion.maybe_in_snapshots:
             named = others[:PROBLEMS_NAMED_MAX]
             more = f" and {len(others) - len(named)} more" if len(others) > len(named) else ""
