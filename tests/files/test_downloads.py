@@ -2,7 +2,13 @@
 
 import asyncio
 
-from tests.files.simulation.kit import block_directory
+from loggos.files.blocks import extents
+from loggos.files.commands import AcquireLease, ReleaseLease
+from loggos.files.namespace.inodes import File
+from loggos.files.store.pins import BlockPins, VersionKey
+from tests.files.namespace.kit import Joined
+from tests.files.s3.kit import s3_story
+from tests.files.simulation.kit import PORT, block_directory
 from tests.files.simulation.play import data, story
 
 OLD = data(1 << 20)  # more than the buffers of a connection hold
@@ -104,3 +110,53 @@ async def test_a_pinned_version_is_served_only_to_its_reader_and_under_its_path(
     assert (await play.ask("GET", "/other", "OPEN", **private)).status == 404
     await play.do("PUT", "/public", "SETPERMISSION", permission="600")
     assert (await play.ask("GET", "/public", "OPEN", **public)).status == 403
+
+
+@s3_story()
+async def test_of_two_s3_downloads_one_outlives_an_overwrite_and_the_other_ends_its_pin_by_disconnecting(play):
+    async def paused():
+        reader = asyncio.StreamReader()
+        transport, _ = await play.ports.network.connect(play.host(1).address, PORT, lambda: asyncio.StreamReaderProtocol(reader))
+        transport.write(play.head_of("GET", "/box/f", headers={"Range": "bytes=1-"}))
+        await reader.readuntil(b"\r\n\r\n")
+        return reader, transport
+
+    await play.ok("PUT", "/box/f", OLD)
+    blocks = play.blocks("/box/f")
+    finishing, leaving = await paused(), await paused()
+    await play.ok("PUT", "/box/f", b"new")
+    await asyncio.sleep(8)
+    assert await finishing[0].readexactly(len(OLD) - 1) == OLD[1:]
+    await asyncio.sleep(2)
+    assert is_stored(play, blocks)
+    leaving[1].abort()
+    await play.until(lambda: not is_stored(play, blocks), 2)
+
+
+def test_a_node_needs_a_block_until_it_has_applied_the_entry_that_drops_it():
+    machine = Joined()
+    pins = BlockPins(machine, lambda: 0, 100)
+    ((block, _, _),) = extents.unpack(machine.stored(lease := machine.do(AcquireLease()), 10))
+    assert pins.needed([block, block + 1]) == [block, block + 1]
+    machine.do(ReleaseLease(lease))
+    assert pins.needed([block]) == []
+
+
+def test_at_the_limit_of_memory_the_least_recently_used_versions_lose_their_pins():
+    pins = BlockPins(Joined(), lambda: 0, 100)
+    for number in range(12_000):
+        pins.pin("ann", "/f", File(number, "ann", "", 0, 0, 0, 1, 1), 60)
+        assert pins.renew(VersionKey("ann", "/f", "0.0"), 60)
+    assert [bool(pins.renew(VersionKey("ann", "/f", f"{number}.0"), 0)) for number in (1, 4_000)] == [False, True]
+
+
+@story(nodes=1)
+async def test_a_pin_does_not_keep_a_disk_full(play):
+    await play.put("/f", SHORT)
+    blocks = play.blocks("/f")
+    version = await opened(play, "/f")
+    await play.do("DELETE", "/f", "DELETE")
+    device = play.host(1).device
+    device.faults.quota_bytes -= device.free_bytes() - (1 << 30) + 1
+    await play.until(lambda: not is_stored(play, blocks), 5)
+    assert (await play.ask("GET", "/f", "OPEN", **version)).status == 404
