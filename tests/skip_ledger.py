@@ -129,6 +129,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-promtool": lambda: shutil.which("promtool") is None,
     "no-seaweedfs": lambda: shutil.which("weed") is None,
     "no-second-python": lambda: not import_module("tests.fleet.code.machines").second_python(),
+    "no-s3-clients": lambda: not import_module("tests.interop.s3.tools").are_installed(),
     "no-pebble": lambda: shutil.which("pebble") is None,
     "no-mmdebstrap": lambda: not import_module("tests.fleet.nginx_image").may_build(),
     "no-registry": lambda: not all(map(shutil.which, ("skopeo", "docker-registry"))),

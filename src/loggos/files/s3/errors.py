@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final
 
 from loggos.base.errors import ClientError
@@ -36,6 +37,8 @@ class S3Error(ClientError):
         self.details = details
 
 
-def translate(error: FilesError) -> S3Error:
-    """Return S3's form of an error of the file system. An unknown outcome becomes 500."""
-    return S3Error(*_TRANSLATIONS.get(error.kind, (500, "InternalError")), error.reason)
+def translate(error: FilesError, headers: Container[str] = ()) -> S3Error:
+    """Return S3's form of an error of the file system, for a request with these headers. An unknown outcome becomes 500."""
+    failed = [name for name in ("If-None-Match", "If-Match") if error.kind is ErrorKind.PRECONDITION and name.lower() in headers]
+    details = {"Condition": failed[0]} if failed else {}  # s3fs needs this to raise FileExistsError
+    return S3Error(*_TRANSLATIONS.get(error.kind, (500, "InternalError")), error.reason, **details)

@@ -96,7 +96,7 @@ class S3Server:
         except S3Error as error:
             response = self._reject(error, request_id)
         except FilesError as error:
-            response = self._reject(translate(error), request_id)
+            response = self._reject(translate(error, request.headers), request_id)
         except (FrameError, ClientDisconnected) as error:
             request.closes = True
             reason = str(error) or "The body was cut off, so nothing was stored: send it again"
