@@ -333,6 +333,12 @@ class AbortMultipart(UserChange, frozen=True, tag=68):
     idle_ms: int = 0
 
 
+class RestoreObjectMetadata(UserChange, frozen=True, tag=79):
+    """A log command that gives a restored file or directory the extended attributes in which S3 keeps its metadata."""
+
+    xattrs: tuple[tuple[str, bytes], ...]
+
+
 # --- changes that data processes originate --------------------------------------------------------------------------------------
 
 

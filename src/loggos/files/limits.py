@@ -27,6 +27,7 @@ DIFF_ENTRIES_MAX: Final = 1_000_000  # per snapshot diff, which is held in memor
 # --- objects ---
 KEY_BYTES_MAX: Final = 1_024  # as in S3
 OBJECT_HEADERS_BYTES_MAX: Final = 8 << 10  # stored with one object, in every node's memory
+RESTORED_METADATA_BYTES_MAX: Final = 700 << 10  # enough for an object of 10,000 parts with SHA-256 checksums
 CORS_BYTES_MAX: Final = 64 << 10  # per bucket, as in S3
 COPY_SOURCES_MAX: Final = 8  # paths that a copy remembers, so that an erasure can report it
 PARTS_MAX: Final = 10_000  # per multipart upload, as in S3

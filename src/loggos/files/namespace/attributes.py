@@ -8,6 +8,7 @@ from loggos.files.commands import (
     ChangeOrigin,
     EditAcl,
     RemoveXattr,
+    RestoreObjectMetadata,
     SetOwner,
     SetPermission,
     SetQuota,
@@ -41,6 +42,7 @@ class AttributeOps:
         self.handlers: ChangeHandlers = {
             SetPermission: self.set_permission, SetOwner: self.set_owner, SetTimes: self.set_times, SetQuota: self.set_quota,
             EditAcl: self.edit_acl, SetXattr: self.set_xattr, RemoveXattr: self.remove_xattr,
+            RestoreObjectMetadata: self.restore_object_metadata,
         }  # fmt: skip
 
     def _resolve_owned(self, change: UserChange) -> tuple[ResolvedPath, Inode]:
@@ -88,6 +90,13 @@ class AttributeOps:
         resolved, node = self._resolve_owned(change)
         mode, acl = acls.apply_edit(node, change.path, change.edit, change.entries)
         self._tree.update(resolved, mode=mode, acl=acl)
+        return 0
+
+    def restore_object_metadata(self, change: RestoreObjectMetadata, origin: ChangeOrigin) -> int:
+        """Set S3's extended attributes, which requires the superuser."""
+        checks.check_superuser(change.by, "restoreObjectMetadata")
+        resolved, node = self._resolve_owned(change)
+        self._tree.update(resolved, xattrs=tuple(dict(node.xattrs + change.xattrs).items()))
         return 0
 
     def _xattrs(self, change: SetXattr | RemoveXattr) -> tuple[ResolvedPath, dict[str, bytes]]:

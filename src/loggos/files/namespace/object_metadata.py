@@ -19,6 +19,7 @@ IMPLICIT: Final = "system.s3.implicit"  # on a directory that exists only for th
 CORS: Final = "system.s3.cors"  # on a bucket
 CREATED: Final = "system.s3.created"  # on a bucket
 UPLOAD: Final = "system.s3.upload"  # on the directory of a multipart upload
+RESTORABLE: Final = (METADATA, IMPLICIT, CORS, CREATED)
 EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
 
 Headers = tuple[tuple[str, str], ...]
@@ -72,6 +73,16 @@ def with_xattr(node: Inode, name: str, value: bytes) -> Xattrs:
 def metadata_of(node: Inode) -> ObjectMetadata:
     """Return the inode's S3 metadata, which is empty if another protocol created it."""
     return _decode(stored) if (stored := xattr(node, METADATA)) else _NONE
+
+
+def decode_restored(body: bytes) -> Xattrs:
+    """Decode the extended attributes that a restore sends. Raises ValueError if they are not ones that S3 stores."""
+    xattrs = msgspec.msgpack.decode(body, type=dict[str, bytes])
+    if not xattrs.keys() <= set(RESTORABLE) or not xattrs.get(CREATED, b"0").isdigit():
+        raise ValueError("an attribute is unknown or invalid")
+    if METADATA in xattrs and (parts := _decode(xattrs[METADATA]).parts):  # The state machine relies on decoding this.
+        msgspec.msgpack.decode(parts, type=list[Part])
+    return tuple(xattrs.items())
 
 
 def without_digests(file: File) -> Xattrs:

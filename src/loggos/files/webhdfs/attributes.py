@@ -10,13 +10,26 @@ from typing import Final
 
 import msgspec
 
-from loggos.files.commands import AclEdit, EditAcl, RemoveXattr, SetOwner, SetPermission, SetQuota, SetTimes, SetXattr, UserChange
+from loggos.files.commands import (
+    AclEdit,
+    EditAcl,
+    RemoveXattr,
+    RestoreObjectMetadata,
+    SetOwner,
+    SetPermission,
+    SetQuota,
+    SetTimes,
+    SetXattr,
+    UserChange,
+)
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
-from loggos.files.limits import NAME_BYTES_MAX, XATTR_BYTES_MAX
+from loggos.files.limits import NAME_BYTES_MAX, RESTORED_METADATA_BYTES_MAX, XATTR_BYTES_MAX
 from loggos.files.namespace import checks
 from loggos.files.namespace.attributes import check_xattr, may_access_xattr
 from loggos.files.namespace.inodes import STICKY
+from loggos.files.namespace.object_metadata import decode_restored
+from loggos.files.objects.store import ObjectStore
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
 
 _ACL_ENTRY: Final = re.compile(r"(default:)?(user|group|mask|other):[A-Za-z0-9._-]{0,255}:([r-][w-][x-])?")
@@ -117,6 +130,18 @@ def _remove_xattr(call: WebHdfsCall) -> UserChange:
     return RemoveXattr(call.by, call.path, _xattr_name(call.required("xattr.name")))
 
 
+async def restore_object_metadata(call: WebHdfsCall) -> HttpResponse:
+    """RESTORES3METADATA: give a path the ETag, headers or CORS rules that it has in a backup. They can exceed a URL's size."""
+    checks.check_superuser(call.by, "restoreObjectMetadata")
+    body, _ = await call.request.take(RESTORED_METADATA_BYTES_MAX)
+    try:
+        xattrs = decode_restored(b"".join(body))
+    except (ValueError, msgspec.DecodeError) as error:
+        raise FilesError(ErrorKind.ARGUMENT, f"The body is not S3 metadata ({error}): use `loggos restore --path`") from None
+    await ObjectStore(call.files).submit(RestoreObjectMetadata(call.by, call.path, xattrs))
+    return EMPTY
+
+
 async def _xattrs(call: WebHdfsCall) -> dict[str, bytes]:
     checks.check_access(call.by, node := await call.require_inode(), call.path, checks.READ)
     return {name: value for name, value in node.xattrs if may_access_xattr(call.by, name)}
@@ -155,6 +180,7 @@ _SETTERS: Final[dict[str, Callable[[WebHdfsCall], UserChange]]] = {
 }
 OPERATIONS: Operations = {
     **{("PUT", op): partial(_change, make) for op, make in _SETTERS.items()},
+    ("PUT", "RESTORES3METADATA"): restore_object_metadata,
     ("GET", "GETACLSTATUS"): acl_status,
     ("GET", "GETXATTRS"): get_xattrs,
     ("GET", "LISTXATTRS"): list_xattrs,

@@ -11,12 +11,15 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from loggos.base.errors import ConfigError, LoggosError
+from loggos.client.files.connections import RequestBody
 from loggos.client.files.filesystem import LoggosFileSystem
 from loggos.files.blocks import extents
 from loggos.files.errors import FilesError
 from loggos.files.ids import ROOT
-from loggos.files.namespace import acls, paths
+from loggos.files.namespace import acls, object_metadata, paths
 from loggos.files.namespace.inodes import Directory, File, Inode
 from loggos.files.state_machine import FilesStateMachine
 from loggos.files.store import block_format
@@ -167,9 +170,18 @@ def write_file(fs: LoggosFileSystem, path: str, original: File, contents: Iterab
     set_attributes(fs, path, original)
 
 
+def write_edited_file(fs: LoggosFileSystem, path: str, original: File, content: bytes) -> None:
+    """Create a file with the attributes of `original`, except for the ETag and checksum, which do not match `content`."""
+    write_file(fs, path, replace(original, xattrs=object_metadata.without_digests(original)), [content])
+
+
 def set_attributes(fs: LoggosFileSystem, path: str, original: Inode) -> None:
-    """Give a path the extended attributes, times, quotas, permissions and owner of `original`."""
-    for name, value in original.xattrs:
+    """Give a path the S3 metadata, extended attributes, times, quotas, permissions and owner of `original`."""
+    xattrs = dict(original.xattrs)
+    if of_s3 := {name: xattrs.pop(name) for name in object_metadata.RESTORABLE if name in xattrs}:
+        encoded = object_metadata.encode(of_s3)
+        fs.api.set("RESTORES3METADATA", path, body=RequestBody(len(encoded), lambda: [encoded]), data=True)
+    for name, value in xattrs.items():
         fs.api.set("SETXATTR", path, **{"xattr.name": name, "xattr.value": f"0s{base64.urlsafe_b64encode(value).decode()}"})
     fs.api.set("SETTIMES", path, modificationtime=original.modified_ms, accesstime=original.accessed_ms)
     if isinstance(original, Directory) and (original.name_quota, original.space_quota) != (None, None):

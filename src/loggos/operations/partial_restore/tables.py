@@ -27,7 +27,14 @@ from loggos.coordination.commands import MACHINE_ID
 from loggos.coordination.snapshot import find_data
 from loggos.files.namespace.inodes import Directory, File
 from loggos.operations.backup.messages import BackupError
-from loggos.operations.partial_restore.files import BackedUpFiles, RestoredFiles, copy_files, set_attributes, staged, write_file
+from loggos.operations.partial_restore.files import (
+    BackedUpFiles,
+    RestoredFiles,
+    copy_files,
+    set_attributes,
+    staged,
+    write_edited_file,
+)
 from loggos.operations.partial_restore.source import BackupReader, target_exists
 
 # These would direct later writes into the original's directory.
@@ -92,7 +99,7 @@ class _TableCopy:
             metadata.get("properties", {}).pop(key, None)
         metadata.update({"location": self._location, "table-uuid": str(uuid.uuid4())})
         relative = f"/metadata/00000-{uuid.uuid4()}.metadata.json"
-        write_file(self._fs, self._staging + relative, file, [json.dumps(metadata).encode()])
+        write_edited_file(self._fs, self._staging + relative, file, json.dumps(metadata).encode())
         return self._location + relative
 
     def _file(self, location: str) -> File:
@@ -113,7 +120,7 @@ class _TableCopy:
         if relative not in self._lengths:
             file = self._file(location)
             data = _rewrite_avro(b"".join(self._source.read(file)), change)
-            write_file(self._fs, self._staging + relative, file, [data])
+            write_edited_file(self._fs, self._staging + relative, file, data)
             self._lengths[relative] = len(data)
         return self._location + relative, self._lengths[relative]
 
