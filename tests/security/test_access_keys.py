@@ -3,7 +3,6 @@
 import http.client
 import json
 import os
-import shutil
 import subprocess
 import sys
 from contextlib import closing
@@ -22,6 +21,7 @@ from loggos.security.sealing import key_tag, seal
 from loggos.security.secrets_directory import SecretsDirectory
 from tests.cli.kit import DEADLINE_S, environment, variables
 from tests.files.s3.kit import boto_client
+from tests.interop.s3 import tools
 from tests.operations.erasure.kit import files_in
 from tests.security.secured import secured_cluster
 from tests.waiting import wait_for
@@ -148,8 +148,8 @@ print(s3.get_object(Bucket="NAME", Key="f")["Body"].read())""",
 
 @pytest.mark.parametrize("name", ["boto3", *[pytest.param(name, marks=pytest.mark.full) for name in ("aws", "rclone")]])
 def test_the_printed_settings_work_with_and_without_security(name, secured, files_cluster, command, tmp_path):
-    if name != "boto3" and not shutil.which(name):
-        pytest.skip(f"{name} is not installed")
+    if name != "boto3" and not tools.are_installed():
+        pytest.skip(f"the S3 client {name} is not installed")
     add_user(secured, name).save(path := tmp_path / "José García" / "profile")
     revoked = command("client-config", name, "--profile", path)
     assert command("client-config", name, "--profile", path) == revoked
@@ -158,6 +158,7 @@ def test_the_printed_settings_work_with_and_without_security(name, secured, file
     (tmp_path / "f").write_text("stored-value")
     isolated = {name: value for name, value in environment().items() if not name.startswith(("AWS_", "RCLONE_"))}
     isolated |= {"HOME": os.fspath(tmp_path), "AWS_EC2_METADATA_DISABLED": "true", "no_proxy": "*"}
+    isolated["PATH"] = f"{tools.ENVIRONMENT}{os.pathsep}{isolated['PATH']}"
     for flags in (("--profile", path), ("--cluster", files_cluster.hosts)):
         settings = command("client-config", name, *flags)
         assert "://127.0.0.1:" in settings
