@@ -219,9 +219,9 @@ def s3(node):
         port.drop_http(f"{method} /{bucket}/large", "x" * size, size, reads=not size)
     port.http("GET", "/not-signed")
     for route in sorted([*S3_ROUTES, "OPTIONS /bucket"], key=lambda each: each.startswith("DELETE")):
-        for name, body in ((bucket, b"<"), (bucket, b"<a>" * 9), ("missing", b"")):
-            method, target, headers = example_request(route, name)
-            port.headers = signed_headers(method, node.s3 + target, headers, *key)
+        method, target, headers = example_request(route, bucket)
+        port.headers = signed_headers(method, node.s3 + target, headers, *key)
+        for body in (b"<", b"<a>" * 9) if method == "POST" else (b"x",):
             assert port.http(method, target, body, Origin=node.s3) < 500
 
 

@@ -253,6 +253,7 @@ class Condition(msgspec.Struct, frozen=True, gc=False, array_like=True):
     if_absent: bool = False
     size: int | None = None
     modified_s: int | None = None
+    if_none_match: str = ""  # an ETag that it must not have
 
 
 class CopySource(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -35,7 +35,7 @@ async def test_chunk_framing_is_never_stored_as_content(play):
     """seaweedfs/seaweedfs#6548"""
     for content in (b"", b"0\r\n\r\n", data(2048), data(20_000)):
         framed = chunked(content, 700, crc32(content))
-        signed = chunked(content, 7, extension=b";chunk-signature=" + b"0" * 64)
+        signed = chunked(content, 70, extension=b";chunk-signature=" + b"0" * 64)
         for body, headers in (
             (framed, TRAILED),
             (framed, {**TRAILED, "Content-Encoding": "aws-chunked", "x-amz-decoded-content-length": len(content)}),
@@ -87,13 +87,15 @@ async def test_a_damaged_body_stores_nothing(play):
             (content, {"x-amz-content-sha256": "0" * 64}, "XAmzContentSHA256Mismatch"),
             (content, {"Content-MD5": "short"}, "InvalidDigest"),
             (content, {"Content-Length": None, "Transfer-Encoding": "chunked"}, "IncompleteBody"),
+            (b"", {"Content-Length": None}, "MissingContentLength"),
+            (chunked(bytes(2000), 1), TRAILED, "InvalidChunkSizeError"),
             (content, TRAILED, "IncompleteBody"),
             (framed[:-50], TRAILED, "IncompleteBody"),
             (framed, {**TRAILED, "x-amz-decoded-content-length": 5}, "IncompleteBody"),
             (chunked(content, 700), TRAILED, "MalformedTrailerError"),
             (chunked(content, 700, crc32(b"other")), TRAILED, "BadDigest"),
         ):
-            assert (await play.s3("PUT", "/box/d/k", body, headers)).error == (400, code), headers
+            assert (await play.s3("PUT", "/box/d/k", body, headers)).error[1] == code, headers
     assert (await play.ok("GET", "/box")).all("Key") == []
 
 

@@ -39,6 +39,7 @@ async def test_conditions(play):
         ("GET", {"If-Modified-Since": modified}, 304),
         ("GET", {"If-Modified-Since": "never"}, 200),
         ("PUT", {"If-None-Match": "*"}, 412),
+        ("PUT", {"If-None-Match": etag}, 412),
         ("PUT", {"If-Match": '"other"'}, 412),
         ("PUT", {"If-Match": '""'}, 412),
         ("DELETE", {"If-Match": '"other"'}, 412),

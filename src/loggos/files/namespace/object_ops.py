@@ -108,7 +108,7 @@ class ObjectOps:
         if node is None:
             if condition.if_match:
                 raise no_such_key(path)
-        elif condition.if_absent:
+        elif condition.if_absent or (condition.if_none_match and condition.if_none_match == stored.etag_of(node)):
             raise FilesError(ErrorKind.PRECONDITION, f"The object {path} already exists, so nothing was changed")
         elif (
             (condition.if_match not in ("", "*") and condition.if_match != stored.etag_of(node))

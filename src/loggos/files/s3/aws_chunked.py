@@ -17,6 +17,8 @@ from loggos.files.s3.signatures import ChunkSignatures
 
 _LINE_BYTES_MAX: Final = 512  # A line has at most a size and a signature.
 _TRAILERS_MAX: Final = 2  # a checksum and a signature
+_LINE_CREDIT_MAX: Final = 2_048  # lines in a row with little data between them; more would stall the event loop
+_BYTES_PER_LINE: Final = 128  # of data, which earn the credit for a line. S3 requires chunks of 8 KiB.
 _HEAD: Final = re.compile(r"([0-9A-Fa-f]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?")
 
 
@@ -32,6 +34,7 @@ class ChunkDecoder:
         self._signature = ""
         self._hash = hashlib.sha256()
         self._line = b""
+        self._line_credit = _LINE_CREDIT_MAX
         self._left = 0  # of the chunk's data
         self._is_after_data = self._is_in_trailer = False
         self._trailers: dict[str, str] = {}
@@ -59,6 +62,9 @@ class ChunkDecoder:
         return content
 
     def _on_line(self, line: str) -> None:
+        self._line_credit -= 1
+        if self._line_credit < 0:
+            raise S3Error(400, "InvalidChunkSizeError", "The aws-chunked body has too many tiny chunks: send 8 KiB in each")
         if self._is_in_trailer:
             if line:  # minio-go puts an empty line before the trailer's signature.
                 name, _, value = line.partition(":")
@@ -70,6 +76,7 @@ class ChunkDecoder:
             self._end_chunk()
         elif not self._is_after_data and (head := _HEAD.fullmatch(line)):
             self._left = int(head[1], 16)
+            self._line_credit = min(_LINE_CREDIT_MAX, self._line_credit + self._left // _BYTES_PER_LINE)
             self._signature = head[2] or ""
             self._is_after_data = True
             if not self._left:

@@ -83,14 +83,13 @@ def check_conditions(headers: Mapping[str, str], etag: str, modified_ms: int, pr
 
 def write_condition(headers: Mapping[str, str]) -> Condition:
     """Return the condition of a write or a delete, which the replicated log decides."""
-    match, none_match = [headers.get(name) for name in WRITE_CONDITIONS]
-    if none_match not in (None, "*"):
-        raise not_implemented("A write with an ETag in If-None-Match")
-    if match is None:
-        return Condition(if_absent=bool(none_match))
-    if "," in match:
-        raise not_implemented("A write with several ETags in If-Match")
-    return Condition(match.strip('"') or '""', bool(none_match))  # An empty ETag is a condition too, which never holds.
+    match = headers.get("if-match")
+    none_match = headers.get("if-none-match", "")
+    if "," in (match or "") + none_match:
+        raise not_implemented("A write with several ETags in a condition")
+    required = "" if match is None else match.strip('"') or '""'  # An empty ETag is a condition too, which never holds.
+    excluded = none_match.removeprefix("W/").strip('"')
+    return Condition(required, if_absent=True) if excluded == "*" else Condition(required, if_none_match=excluded)
 
 
 def requested_range(headers: Mapping[str, str], size: int, etag: str, modified_ms: int) -> tuple[int, int] | None:

@@ -37,6 +37,8 @@ async def _store(call: S3Call) -> str:
 
 async def put_object(call: S3Call) -> HttpResponse:
     """PutObject: store the request's body."""
+    if "content-length" not in call.headers and "transfer-encoding" not in call.headers:
+        raise S3Error(411, "MissingContentLength", "The upload has no length: send Content-Length, even if it is 0")
     return HttpResponse(headers=call.body.receipt(await _store(call)))
 
 
