@@ -46,7 +46,7 @@ def _expand(tree: InodeTree, directory: Directory, stem: bytes) -> list[Item]:
         return [(listing_key(entry), entry) for at in range(first, last + 1) for entry in _in_leaf(tree, directory, at, stem)]
     entry = _seek(tree, directory, stem)
     final = (_in_leaf(tree, directory, last, stem) or _in_leaf(tree, directory, last - 1, stem))[-1]
-    stem = commonprefix([entry[: entry.index(0)], final])  # noqa: RUF071  # these are not paths
+    stem = commonprefix([entry[: entry.index(0)], final]) or b""  # noqa: RUF071  # these are not paths
     items = []
     while entry and entry.startswith(stem):
         branch = entry[: len(stem) + 1]
