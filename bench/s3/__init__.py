@@ -1,0 +1,1 @@
+"""The benchmark of S3 access to files: `python -m bench.s3`."""
