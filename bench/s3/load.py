@@ -12,13 +12,14 @@ import ssl
 import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import cache
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from loggos.bench.clusters import HOST, ClusterError
-from loggos.bench.files.load import MB
+from loggos.bench.files.load import MB, StreamPair
 from loggos.host import loop
 from loggos.security.basic_auth import format_basic
 
@@ -36,6 +37,14 @@ class Request(NamedTuple):
     size: int = 0
     query: str = ""  # in the canonical form of Signature Version 4
     signs_body: bool = False
+
+
+class Outcome(NamedTuple):
+    """The wall time and the servers' CPU time of some requests, and the end of one response."""
+
+    wall_s: float
+    cpu_s: float
+    response: bytes
 
 
 def _body(size: int) -> Iterator[bytes]:
@@ -94,29 +103,37 @@ class S3Endpoint:
 
     def parts(self, whole: Request, count: int) -> list[Request]:
         """Begin a multipart upload, and return the requests for `count` parts that are like `whole`."""
-        response = self.send([Request("POST", whole.key, query="uploads=")])
+        response = self.send([Request("POST", whole.key, query="uploads=")]).response
         upload = quote(re.findall(rb"<UploadId>(.*?)<", response)[0], safe="")
         return [whole._replace(query=f"partNumber={number + 1}&uploadId={upload}") for number in range(count)]
 
-    def send(self, requests: Iterable[Request], clients: int = 1) -> bytes:
-        """Send the requests over `clients` connections, and return the end of the last response. Raises ClusterError."""
+    def send(self, requests: Iterable[Request], clients: int = 1) -> Outcome:
+        """Send the requests over `clients` connections, whose setup is not measured. Raises ClusterError."""
         left = iter(requests)
-        last = b""
 
-        async def client() -> None:
-            nonlocal last
-            reader, writer = await asyncio.open_connection(HOST, self.port, limit=MB, ssl=self.tls)
-            try:
-                for request in left:
-                    last = await self._exchange(reader, writer, request)
-            finally:
-                writer.transport.abort()
+        async def client(streams: StreamPair) -> bytes:
+            last = b""
+            for request in left:
+                last = await self._exchange(*streams, request)
+            return last
 
-        async def run() -> None:
-            await asyncio.wait_for(asyncio.gather(*[client() for _ in range(clients)]), TIMEOUT_S)
+        async def run() -> Outcome:
+            async with asyncio.timeout(TIMEOUT_S), AsyncExitStack() as stack:
+                connections = await asyncio.gather(*[self._connect(stack) for _ in range(clients)])
+                before_s = self.cpu_s()
+                began_s = time.perf_counter()
+                responses = await asyncio.gather(*map(client, connections))
+                return Outcome(time.perf_counter() - began_s, self.cpu_s() - before_s, responses[0])
 
-        loop.run(run)
-        return last
+        return loop.run(run)
+
+    async def _connect(self, stack: AsyncExitStack) -> StreamPair:
+        reader, writer = await asyncio.open_connection(HOST, self.port, limit=MB, ssl=self.tls)
+        stack.callback(writer.transport.abort)
+        if self.tls:  # The server ends its handshake after the client does.
+            writer.write(f"OPTIONS / HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
+            await reader.readuntil(b"\r\n\r\n")
+        return reader, writer
 
     async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: Request) -> bytes:
         size = request.size if request.method == "PUT" else 0

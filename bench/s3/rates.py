@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Sequence
 from statistics import median
@@ -66,12 +65,10 @@ def measure(title: str, endpoints: Sequence[S3Endpoint], options: SuiteOptions) 
         for turn, endpoint in enumerate(rounds.in_turns(endpoints, 1 + options.repeats)):
             requests = _prepare(endpoint, workload, count, round_number := turn // len(endpoints))
             rounds.quiesce(endpoint.cpu_s, 0.1)
-            before_s = endpoint.cpu_s()
-            began_s = time.perf_counter()
-            endpoint.send(requests, workload.clients)
+            outcome = endpoint.send(requests, workload.clients)
             if round_number:  # the first round warms up
-                rates[endpoint.label].append(amount / (time.perf_counter() - began_s))
-                cpu_s[endpoint.label].append(endpoint.cpu_s() - before_s)
+                rates[endpoint.label].append(amount / outcome.wall_s)
+                cpu_s[endpoint.label].append(outcome.cpu_s)
         shares = rounds.ratio(rates[s3], rates[webhdfs]), f"{workload.goal:g}×", rounds.ratio(cpu_s[s3], cpu_s[webhdfs])
         rows.append((f"{workload.name}, in {unit}", *[f"{median(rates[label]):,.0f}" for label in labels], *shares))
         options.progress(f"{title}, {workload.name}: {shares[0]}")

@@ -41,4 +41,5 @@ def translate(error: FilesError, headers: Container[str] = ()) -> S3Error:
     """Return S3's form of an error of the file system, for a request with these headers. An unknown outcome becomes 500."""
     failed = [name for name in ("If-None-Match", "If-Match") if error.kind is ErrorKind.PRECONDITION and name.lower() in headers]
     details = {"Condition": failed[0]} if failed else {}  # s3fs needs this to raise FileExistsError
-    return S3Error(*_TRANSLATIONS.get(error.kind, (500, "InternalError")), error.reason, **details)
+    status, code = _TRANSLATIONS.get(error.kind, (500, "InternalError"))
+    return S3Error(status, code, error.reason, **details)
