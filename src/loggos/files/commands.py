@@ -251,8 +251,6 @@ class Condition(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     if_match: str = ""
     if_absent: bool = False
-    size: int | None = None
-    modified_s: int | None = None
     if_none_match: str = ""  # an ETag that it must not have
 
 

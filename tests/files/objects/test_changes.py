@@ -47,7 +47,7 @@ def test_conditions():
     machine = WithBucket()
     assert machine.put("d/k", 1, condition=c.Condition("*")) is ErrorKind.NO_KEY
     assert machine.put("d/k", 2, condition=ABSENT, etag="first") == 1
-    for condition in (ABSENT, c.Condition("other"), c.Condition(size=3), c.Condition(modified_s=9)):
+    for condition in (ABSENT, c.Condition("other"), c.Condition(if_none_match="first")):
         assert machine.put("d/k", 3, condition=condition) is machine.delete("d/k", condition=condition) is ErrorKind.PRECONDITION
     assert machine.put("d/k", 4, condition=c.Condition("first")) == 1
     assert machine.put("d/k", 5, by=c.Caller("root", token=7)) is ErrorKind.LOCK_LOST

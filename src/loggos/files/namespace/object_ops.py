@@ -110,11 +110,7 @@ class ObjectOps:
                 raise no_such_key(path)
         elif condition.if_absent or (condition.if_none_match and condition.if_none_match == stored.etag_of(node)):
             raise FilesError(ErrorKind.PRECONDITION, f"The object {path} already exists, so nothing was changed")
-        elif (
-            (condition.if_match not in ("", "*") and condition.if_match != stored.etag_of(node))
-            or condition.size not in (None, node.length if isinstance(node, File) else 0)
-            or condition.modified_s not in (None, node.modified_ms // 1000)
-        ):
+        elif condition.if_match not in ("", "*") and condition.if_match != stored.etag_of(node):
             raise FilesError(ErrorKind.PRECONDITION, f"The object {path} does not match the condition: read it again")
 
     def check_put(self, by: Caller, path: str, condition: Condition, space: int) -> ResolvedPath:

@@ -23,6 +23,8 @@ _NUMBER: Final = re.compile(r"[0-9]{1,18}")
 
 def unquote(text: str) -> str:
     """Decode a part of a URL. Raises S3Error unless it is UTF-8, because a key is never rewritten."""
+    if text.isascii() and "%" not in text:
+        return text
     try:
         return unquote_to_bytes(text.encode("latin-1")).decode()
     except UnicodeError:
@@ -53,7 +55,7 @@ def page_size(values: Mapping[str, str], name: str) -> int:
 class S3Call:
     """A parsed request. `headers` includes those that a presigned URL carries in its query; for a form, they are its fields.
 
-    The router sets `who` and `body` before it calls a handler.
+    The router sets `who` before it calls a handler, and for PUT and POST also `body`.
     """
 
     who: Requester

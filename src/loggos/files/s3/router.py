@@ -63,6 +63,12 @@ def _find_route(call: S3Call) -> Route:
     return route
 
 
+def _open_body(call: S3Call, route: Route) -> Body:
+    # The checksum headers of a completion describe the object, and not the request's body.
+    headers = checksums.without_checksums(call.headers) if route.handler is multipart_operations.complete else call.headers
+    return open_body(call.request, headers, call.who.payload_hash, call.who.chunks)
+
+
 class S3Server:
     """Serves S3 on one node. `calls` counts requests by operation, and `errors` counts errors by code."""
 
@@ -125,10 +131,8 @@ class S3Server:
                 await self._open_form(call)
             else:
                 call.who = await self.authenticator.authenticate(call.request)
-                # The checksum headers of a completion describe the object, and not the request's body.
-                is_completion = route.handler is multipart_operations.complete
-                headers = checksums.without_checksums(call.headers) if is_completion else call.headers
-                call.body = open_body(call.request, headers, call.who.payload_hash, call.who.chunks)
+                if call.request.method in ("PUT", "POST"):
+                    call.body = _open_body(call, route)
             if not call.who.is_verified:
                 await self._check_origin(call)
             return await _authorize_and_run(call, route)
