@@ -27,6 +27,7 @@ class Terminal:
         (self.home / "loggos").chmod(0o755)
         path = f"{self.home}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         self.variables = environment(PATH=path, LOGGOS_JOBS=str(self.home / "jobs"), no_proxy="*")
+        self.variables["AWS_EC2_METADATA_DISABLED"] = "true"
         self._stack = stack
         self._inside = PrivateNetwork(stack).switch
 

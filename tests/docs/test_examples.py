@@ -95,6 +95,11 @@ def test_the_console_guide(tmp_path):
         assert "<html" in run("curl -fsL " + re.search(r"`(http://[\d.:]+)`", page)[1])
 
 
+@needs_curl
+def test_the_s3_guide(tmp_path):
+    assert run_page("docs/guides/s3.md", tmp_path)[-1] == "hello\n"
+
+
 def test_the_streams_guide(tmp_path):
     assert run_page("docs/guides/streams.md", tmp_path, count=2) == ["records not delivered: 0\n", "3\n3\n"]
 

@@ -34,10 +34,11 @@ def wheels(python_version=f"{sys.version_info.major}.{sys.version_info.minor}"):
     return folder
 
 
-def submit(http, path, **fields):
+def submit(http, path, files=None, **fields):
     """Fill in the form of a page as a browser does, and return the page that follows."""
     token = re.search(r'name="csrfmiddlewaretoken" value="(\w+)"', http.get(path).raise_for_status().text)[1]
-    return http.post(path, data={"csrfmiddlewaretoken": token, **fields}, follow_redirects=True).raise_for_status().text
+    fields["csrfmiddlewaretoken"] = token
+    return http.post(path, data=fields, files=files, follow_redirects=True).raise_for_status().text
 
 
 def _status(proxy):

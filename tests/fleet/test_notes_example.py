@@ -1,5 +1,6 @@
-"""examples/notes on three nodes, with PostgreSQL and Redis: good and bad releases under load. `-s` prints the failed requests."""
+"""examples/notes on three secured nodes, with PostgreSQL and Redis: releases under load. `-s` prints the failed requests."""
 
+import html
 import re
 import shutil
 import subprocess
@@ -26,14 +27,14 @@ FAILING_MIGRATION = """
 from django.db import migrations
 
 class Migration(migrations.Migration):
-    dependencies = [("notes", "0001_initial")]
+    dependencies = [("notes", "0002_note_attachment")]
     operations = [migrations.RunSQL("ALTER TABLE no_such_table ADD COLUMN x int")]
 """
 CRASH = "import os, threading; threading.Timer(5, os.kill, (os.getppid(), 9)).start()"
 HANG = "import time; urlpatterns.insert(0, path('login', lambda request: time.sleep(600)))"
 BAD_RELEASES = {  # the file, what is appended to it, and the cause; the broken pages pass the readiness check
     "import-error": ("notes/wsgi.py", "import no_such_module", "no_such_module"),
-    "failed-migration": ("notes/migrations/0002_broken.py", FAILING_MIGRATION, "no_such_table"),
+    "failed-migration": ("notes/migrations/0003_broken.py", FAILING_MIGRATION, "no_such_table"),
     "500": ("notes/templates/base.html", "{% no_such_tag %}", "5xx"),
     "crash": ("notes/wsgi.py", CRASH, "SIGKILL|137"),
     "hang": ("notes/urls.py", HANG, "respon|answer"),
@@ -81,10 +82,12 @@ def site(tmp_path_factory):
     folder = shutil.copytree(NOTES, tmp_path_factory.mktemp("site") / "notes")
     with (
         databases.running_databases(*free_ports(2)) as urls,
-        running_fleet(3) as fleet,
+        running_fleet(3, secure=True) as fleet,
         httpx.Client(base_url=fleet.proxies[0], headers={"Host": HOST}, trust_env=False, timeout=DEADLINE_S) as http,
     ):
         site = NotesApp(fleet, folder, http)
+        fleet_file = folder / "fleet.toml"
+        fleet_file.write_text(fleet_file.read_text().replace("http://localhost:8000", fleet.proxies[0]))
         tasks = folder / "notes/tasks.py"
         gated = f"while not os.path.exists({str(site.job_gate)!r}): time.sleep(0.1)"
         tasks.write_text("import os\n" + tasks.read_text().replace("time.sleep(settings.SUMMARY_SECONDS)", gated))
@@ -102,12 +105,18 @@ def site(tmp_path_factory):
 @pytest.mark.parametrize("load", ["sequential", pytest.param("fixed-rate", marks=pytest.mark.full)])
 def test_a_good_release_fails_no_request_and_lets_the_job_finish(site, load):
     workers = site.fleet.ready("notes.worker")
+    signers = {task["id"] for task in site.fleet.ready("notes.web", 2)}
+    page = submit(site.http, "/", files={"attachment": ("résumé.txt", load.encode())}, text="attached")
+    link = html.unescape(re.search(r'<a href="(.*?)"', page)[1])
     site.append("notes/static/notes.css", f"/* {load} */")
     with site.busy(load, open_max=1 if load == "sequential" else 8) as outcomes:
         site.apply()
         assert site.fleet.ready("notes.worker")[0]["id"] != workers[0]["id"]
     assert set(outcomes) == {200}
     assert load in site.style_sheet()
+    wait_for(lambda: all(task["state"] == "ended" for task in site.fleet.tasks("notes.web") if task["id"] in signers))
+    assert link.startswith(site.fleet.proxies[0])
+    assert httpx.get(link, trust_env=False, timeout=DEADLINE_S).text == load
 
 
 @pytest.mark.full

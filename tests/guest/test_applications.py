@@ -65,6 +65,7 @@ def deploy_notes(guest, urls):
     """Deploy from the Procfile alone, as a user who has only this application."""
     shutil.copytree(wheels("3.13"), guest.shared / "wheels", dirs_exist_ok=True)
     guest.run("cp /srv/shared/wheels/* /srv/wheels; sudo loggos user add bob; sudo loggos grant bob application notes")
+    guest.run("sudo loggos grant bob files /notes-uploads")
     variables = {**urls, "SECRET_KEY": "swordfish", "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
     guest.write("examples/notes/.env", "\n".join(f'{name}="{value}"' for name, value in variables.items()))
     guest.run(f"cd examples/notes; rm fleet.toml; loggos fleet init --host {HOST}; cat fleet.toml")
@@ -84,6 +85,9 @@ def use_notes(guest):
     assert "Sign out" in page
     assert "font" in guest.run(f"{CURL} https://{HOST}" + re.search(r'href="(/static/.*?)"', page)[1])
     assert guest.run(f"{CURL} -o /dev/null -w '%{{redirect_url}}' 'http://{HOST}/a?b'") == f"https://{HOST}/a?b"
+    save = "from django.core.files.storage import default_storage as s; s.save('kept', open('Procfile', 'rb'))"
+    guest.run(f'{AS_BOB} loggos fleet exec notes -- python manage.py shell -c "{save}"')
+    assert "gunicorn" in guest.run(f"{AS_ADMIN} loggos fs cat /notes-uploads/kept")
     submit(guest, "/", "text=three+short+words")
     guest.run(f"{AS_BOB} loggos fleet restart notes")
     guest.until(f"{CURL} https://{HOST}/ | grep 'words: 3'")

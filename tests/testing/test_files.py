@@ -1,7 +1,9 @@
 """The fixtures for files."""
 
+from contextlib import closing
 from urllib.request import urlopen
 
+import boto3
 import pytest
 
 
@@ -11,3 +13,13 @@ def test_both_fixtures_are_one_file_system(files_cluster, webhdfs_url):
         cluster.fs.pipe("/greeting", b"hello")
     with urlopen(f"{webhdfs_url}/webhdfs/v1/greeting?op=OPEN") as reply:
         assert reply.read() == b"hello"
+
+
+@pytest.mark.process
+def test_boto3_finds_the_s3_fixture_by_itself(files_cluster, s3_endpoint_url):
+    with closing(boto3.client("s3")) as s3:
+        assert s3.meta.endpoint_url == s3_endpoint_url
+        s3.create_bucket(Bucket="pics")
+        s3.put_object(Bucket="pics", Key="greeting", Body=b"hello")
+    with files_cluster.connect() as cluster:
+        assert cluster.fs.cat("/pics/greeting") == b"hello"

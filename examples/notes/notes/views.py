@@ -6,12 +6,12 @@ from django.shortcuts import redirect, render
 from notes.models import Note
 from notes.tasks import summarize
 
-NoteForm = modelform_factory(Note, fields=["text"])
+NoteForm = modelform_factory(Note, fields=["text", "attachment"])
 
 
 @login_required
 def index(request: HttpRequest) -> HttpResponse:
-    form = NoteForm(request.POST or None, instance=Note(author=request.user))
+    form = NoteForm(request.POST or None, request.FILES or None, instance=Note(author=request.user))
     if form.is_valid():
         summarize.delay(form.save().id)
         return redirect("/")

@@ -44,6 +44,7 @@ from loggos.node.registrations.state_machine import Address
 from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
 from loggos.operations.workloads.archive_rights import ArchiveRights
+from loggos.operations.workloads.bucket_launch import BucketStep
 from loggos.operations.workloads.code_api import CodeApi
 from loggos.operations.workloads.code_launch import CodeStep
 from loggos.operations.workloads.code_store import CodeStore
@@ -128,7 +129,8 @@ class AgentProcess(NodeChild):
         keys = tls.secrets.sealing_keys if tls is not None else tuple
         self._secret_store = SecretStore(agent, keys)
         self._certificates = CertificateDelivery(agent, keys, lambda settings: self.make_log_of([settings], {}))
-        credentials = TaskCredentials(agent, tls.contexts.client_bundle if tls is not None else None)
+        trusted_cas = tls.contexts.client_bundle if tls is not None else None
+        credentials = TaskCredentials(agent, trusted_cas)
         self.code_store = CodeStore(agent)
         images = ImageStep(agent.section.directory, self.code_store)
         renewal = TaskRenewal(agent, self.private_directory / "surroundings", tls, credentials, self._secret_store.reseal)
@@ -136,7 +138,8 @@ class AgentProcess(NodeChild):
         if self.security_reports is not None:
             self.security_reports.outdated_tasks = renewal.report
         secrets = (self._secret_store.deliver, self._certificates.prepare)
-        return [renewal.record, CodeStep(agent, self.code_store), images, *secrets, credentials.admit]
+        bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)
+        return [renewal.record, CodeStep(agent, self.code_store), images, *secrets, credentials.admit, bucket]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -29,6 +29,7 @@ from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.signals import stop_signals
 from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
 from loggos.protocols.service_watch import ServiceListing, Traffic
+from loggos.security.tls_contexts import client_context
 
 if TYPE_CHECKING:
     from loggos.client.fleet.service import Watcher
@@ -151,6 +152,8 @@ async def _serve(listener: Listener, settings: Settings, source: list[ServiceLis
 async def _follow(router: Router, client: FleetClient) -> Watcher:
     from loggos.client.fleet.service import Watcher
 
+    context_for = lru_cache(1)(client_context)
+    router.node_tls = lambda: context_for(client.profile.ca) if client.profile else None
     is_task = isinstance(client, ProxyClient)  # so TMPDIR is its own, and lasts as long as the task
     follower = RouterFollower(router, Path(os.environ["TMPDIR"], "listing.json") if is_task else None)
     watcher = Watcher(client, follower)

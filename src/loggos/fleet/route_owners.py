@@ -6,6 +6,8 @@ it is stopped. The services outside applications count as one owner, and a stopp
 A rollout may be reverted, so the routes of a stable revision count too. Services that change together may pass routes on. If one
 is then reverted, both have the route, and the proxy chooses. An application also has the routes of its pending release, and of
 the one to which it would revert.
+
+The buckets of any applications may share a host name, unless it belongs to an application: then only its own may.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ def route_conflicts(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> Itera
     if any(spec.routes for spec in specs):
         yield from _application_conflicts(tables, specs)
         yield from _service_conflicts(tables, specs)
+    if any(spec.proxied for spec in specs):
+        yield from _bucket_conflicts(tables, specs)
     if any(spec.routes or spec.port or spec.tls for spec in specs):
         yield from _port_conflicts(tables, specs)
 
@@ -33,14 +37,19 @@ def claims(tables: FleetTables) -> Iterator[tuple[WorkloadSpec, bool]]:
     """Yield each specification whose routes are in use or may come back, and whether its workload is running."""
     for workload in tables.workloads:
         for number in () if workload.is_removed else dict.fromkeys((workload.stable, workload.revision)):
-            if (revision := tables.revisions.get((workload.name, number))) and revision.spec.routes:
+            if (revision := tables.revisions.get((workload.name, number))) and (revision.spec.routes or revision.spec.bucket_url):
                 yield revision.spec, not workload.is_stopped
     for application in tables.applications:
         for number in () if application.is_removed else (application.good, application.current, application.pending):
             release = tables.releases.get((application.name, number))
             for member in release.members if release else ():
-                if (revision := tables.revisions.get(member)) and revision.spec.routes:
+                if (revision := tables.revisions.get(member)) and (revision.spec.routes or revision.spec.bucket_url):
                     yield revision.spec, False
+
+
+def bucket_claims(tables: FleetTables) -> list[WorkloadSpec]:
+    """Return the specifications whose buckets the proxy serves. A stopped application's presigned URLs stay valid."""
+    return [spec for spec, is_running in claims(tables) if spec.bucket_url and (is_running or spec.application)]
 
 
 def site_owners(tables: FleetTables) -> dict[Route, WorkloadSpec]:
@@ -66,6 +75,19 @@ def _application_conflicts(tables: FleetTables, specs: Sequence[WorkloadSpec]) -
                 yield spec.name, f"the route {site} belongs to the application {owner.application}: {advice}"
             else:
                 yield spec.name, f"the route {site} belongs to the service {owner.name}: stop {owner.name} first"
+
+
+def _bucket_conflicts(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> Iterator[tuple[str, str]]:
+    asked = {site_of(route): spec for spec in specs for route in spec.routes}
+    owners = asked | site_owners(tables)
+    for spec in specs:
+        owner = owners.get(Route(spec.bucket_host), spec)
+        if spec.bucket_url and owner.application != spec.application:
+            yield spec.name, f"the host {spec.bucket_host} belongs to {owner.application or owner.name}: change bucket_url"
+    for holder in bucket_claims(tables):
+        spec = asked.get(Route(holder.bucket_host), holder)
+        if spec.application != holder.application:
+            yield spec.name, f"the host {holder.bucket_host} serves the bucket of {holder.name}: choose another route"
 
 
 def _service_conflicts(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> Iterator[tuple[str, str]]:

@@ -20,6 +20,7 @@ from loggos.fleet.bounds import (
     NAME_CHARS_MAX,
     SPEC_BYTES_MAX,
 )
+from loggos.fleet.buckets import bucket_problem, bucket_url_problem
 from loggos.fleet.constraints import constraint_problem
 from loggos.fleet.workloads import DEFAULT_QUEUE, READY_TCP, Kind, QueueSpec, Signal, WorkloadSpec
 
@@ -83,6 +84,10 @@ def _text_problems(spec: WorkloadSpec) -> Iterator[str]:
     for key, check in ("ready", spec.ready), ("live", spec.live):
         if check not in ("", READY_TCP) and not check.startswith("/"):
             yield f"{key} must be a path that starts with '/', or {READY_TCP!r}"
+    if (spec.bucket or spec.bucket_url) and (problem := bucket_problem(spec.bucket)):
+        yield problem
+    if spec.bucket_url and (problem := bucket_url_problem(spec.bucket_url)):
+        yield problem
     if spec.parent == spec.name:
         yield "it cannot be its own parent"
 

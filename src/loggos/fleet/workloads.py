@@ -218,6 +218,11 @@ class WorkloadSpec(Record, frozen=True):
     @property
     def borrows_rights(self) -> bool:
         """Whether the rights of its tasks depend on the user who applied it."""
+        return self.acts_for_submitter or bool(self.bucket)
+
+    @property
+    def acts_for_submitter(self) -> bool:
+        """Whether its tasks have rights of that user which the specification does not name."""
         return self.may_submit or self.is_run_as_submitter
 
 

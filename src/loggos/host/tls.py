@@ -53,10 +53,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self.is_attached = True
         self.application.connection_made(self)
 
-    def start_tls(self, context: ssl.SSLContext, *, is_server: bool) -> None:
+    def start_tls(self, context: ssl.SSLContext, *, is_server: bool, server_name: str | None = None) -> None:
         """Encrypt the connection, beginning with the input that was not yet delivered."""
         self._tls_context = context  # OpenSSL may use its SNI callback even after that has switched to another context
-        self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
+        self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=server_name)
         is_buffered = isinstance(self.application, asyncio.BufferedProtocol)
         self._deliver = self._decrypt_into_buffer if is_buffered else self._decrypt_to_bytes
         self.is_handshaking = True

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+KEY_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+CA_VARIABLES: Final = ("AWS_CA_BUNDLE", "SSL_CERT_FILE")  # AWS's SDKs read the first, and object_store and pyarrow the second
+
 
 def s3_variables(endpoint: str, key_id: str, secret: str) -> dict[str, str]:
     """Return the variables for an endpoint's URL and an access key."""

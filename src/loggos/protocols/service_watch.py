@@ -39,6 +39,9 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     """A service with its replicas, its routes, and its settings for the proxy. "" and 0 stand for the proxy's defaults.
 
     `reserved` are the routes that it does not serve at present, and whose requests no wildcard may get.
+
+    With a `bucket`, the replicas are the nodes' S3 listeners, which get the path /BUCKET of `bucket_hosts`. It has no `routes`,
+    because a proxy of Loggos 0.7.0 would send it other paths too.
     """
 
     name: str
@@ -50,6 +53,8 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     body_bytes_max: int = 0
     silence_ms: int = 0
     streams_uploads: bool = False
+    bucket: str = ""
+    bucket_hosts: tuple[str, ...] = ()
 
 
 class Listing(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ its own helper.
 from __future__ import annotations
 
 import os
+import sys
 from typing import Final
 
 import pytest
@@ -112,4 +113,6 @@ def s3_endpoint_url(files_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> 
     no_files = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
     for name, value in (s3_variables(files_cluster.s3[0], process_user(), "unchecked") | no_files).items():
         monkeypatch.setenv(name, value)
+    if "boto3" in sys.modules:  # its default session keeps the first key that it finds
+        monkeypatch.setattr("boto3.DEFAULT_SESSION", None)
     return files_cluster.s3[0]

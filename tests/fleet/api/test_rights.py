@@ -233,3 +233,13 @@ def test_each_change_of_an_application_is_audited(secured):
     wait_for(lambda: "fleet remove" in "".join(audited()), "the audit line")
     revert, stop, _ = audited()
     assert "fleet revert" in revert and "release=1" in revert and "fleet stop" in stop
+
+
+def test_a_bucket_needs_the_rights_on_its_directory(secured):
+    web = service("album.web", "true", count=0, application="album", bucket="pics")
+    with add_user(secured, "painter", "submit", "album.") as api:
+        assert "loggos grant painter files /pics" in refusal(api, "fleet.apply", specs=[web])
+        secured.cli("grant", "painter", "files", "/pics")
+        assert api.call("fleet.apply", specs=[web])["release"] == 1
+        secured.cli("grant", "painter", "files", "/pics/private", "--deny")
+        refusal(api, "fleet.apply", specs=[web])

@@ -28,7 +28,8 @@ def refusal(world, *specs):
 
 def served_by(world, path=b"/"):
     env = SimpleNamespace(clock=SimpleNamespace(monotonic=float), spawner=SimpleNamespace(spawn=lambda task, _: task.close()))
-    endpoints = Endpoints(SimpleNamespace(machine=world.machine, log=world, env=env, answer=lambda *_: None))
+    members = SimpleNamespace(registrations=())
+    endpoints = Endpoints(SimpleNamespace(machine=world.machine, members=members, log=world, env=env, answer=lambda *_: None))
     router = Router(Settings(), None)
     router.update(endpoints._listing("", is_live=True).services)
     try:
@@ -102,3 +103,14 @@ def test_paths_and_ports_need_a_later_feature_level():
 def test_an_ingress_gets_paths_and_no_ports():
     (rule,) = manifests(site("a.org", "a.org/b", "tcp:1"), {}, has_tls=False)[-1]["spec"]["rules"]
     assert (rule["host"], [each["path"] for each in rule["http"]["paths"]]) == ("a.org", ["/", "/b"])
+
+
+def test_buckets_share_a_host_unless_it_is_an_applications(world):
+    def with_bucket(name, host):
+        return site(name=name, bucket="pics", bucket_url=f"https://{host}")
+
+    world.settle(Deploy((site("shop.org"), with_bucket("shop.a", "shop.org"), with_bucket("shop.b", "files.org"))))
+    assert (served_by(world, b"/pics/a"), served_by(world, b"/pictures")) == ("s3:pics", "shop.site")
+    assert not refusal(world, with_bucket("blog.web", "files.org"))
+    assert "belongs to shop" in refusal(world, with_bucket("blog.web", "shop.org"))
+    assert "serves the bucket of shop.b" in refusal(world, site("files.org", name="blog.web"))

@@ -22,6 +22,7 @@ from httptools import HttpRequestParser
 
 from loggos.balance.proxy.access_log import NO_REQUEST_LINE, request_line
 from loggos.balance.proxy.bodies import BadMessageError
+from loggos.balance.proxy.buckets import check_copy_source
 from loggos.balance.proxy.exchange import Exchange
 from loggos.balance.proxy.forwarding import is_trusted, read_origin
 from loggos.balance.proxy.heads import Request, check_start, error_response, find_head_end
@@ -190,6 +191,8 @@ class ClientConnection(asyncio.Protocol):
             service = self.proxy.router.find(request.host, request.target)
             if service is None:
                 raise BadMessageError("no service has a route for this host and path", 404)
+            if service.bucket:
+                check_copy_source(request, service.bucket)
             if request.fields.size_bytes:
                 service.check_size(request.fields.size_bytes)
         except BadMessageError as error:

@@ -301,7 +301,9 @@ class Exchange:
             self.upstream_failed("the replica has ended")
 
     def _is_repeatable(self) -> bool:
-        is_harmless = self._deliveries == 0 or (self.request.is_idempotent and self._deliveries < DELIVERIES_MAX)
+        # A conditional write to a bucket that took effect would get 412 the second time.
+        is_idempotent = self.request.method in (b"GET", b"HEAD") if self._service.bucket else self.request.is_idempotent
+        is_harmless = self._deliveries == 0 or (is_idempotent and self._deliveries < DELIVERIES_MAX)
         return is_harmless and self._kept is not None
 
     def _retry(self, status: int, reason: str, *, may_retry: bool) -> None:

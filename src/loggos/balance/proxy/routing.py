@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Final
 from loggos.balance.balancer import Balancer
 from loggos.balance.policies import POLICIES, make
 from loggos.balance.proxy.bodies import BadMessageError
+from loggos.balance.proxy.buckets import first_segment
 from loggos.balance.proxy.own_zone import OwnZoneFirst
 from loggos.balance.proxy.paths import longest_prefix
 from loggos.balance.proxy.settings import DEFAULT_POLICY, Settings
-from loggos.balance.proxy.upstream import Spawn, Upstream
+from loggos.balance.proxy.upstream import NodeTls, Spawn, Upstream
 from loggos.balance.types import Endpoint
 from loggos.protocols.routes import ANY_HOST, split_route
 from loggos.protocols.service_watch import BUCKETS_PER_DOUBLING, Replica, ServiceListing, Traffic, usable_addresses
@@ -91,9 +92,11 @@ class Service:
         self._endpoints: list[Endpoint] = []
         self.configure(ServiceListing(name))
 
-    def configure(self, listing: ServiceListing) -> None:
+    def configure(self, listing: ServiceListing, node_tls: NodeTls | None = None) -> None:
         """Take up the service's own settings."""
         self.application = listing.application
+        self.bucket = listing.bucket.encode()
+        self._tls = node_tls if listing.bucket else None
         self.silence_s = listing.silence_ms / 1000 or self._settings.silence_s
         self.buffers_uploads = self._settings.buffers_uploads and not listing.streams_uploads
         self._body_bytes_max = listing.body_bytes_max or self._settings.body_bytes_max
@@ -120,7 +123,7 @@ class Service:
         usable = usable_addresses(replicas)
         for address in usable:
             if address not in self.replicas:
-                self.replicas[address] = Upstream(address, self.balancer, self._settings, self._spawn)
+                self.replicas[address] = Upstream(address, self.balancer, self._settings, self._spawn, self._tls)
             self.replicas[address].is_published = True
         listed = {replica.address: replica for replica in replicas}
         endpoints = [Endpoint(address, zone=listed[address].zone) for address in usable]
@@ -149,12 +152,14 @@ class Router:
     """The routed services. A request's host selects one site, and its path a route of that site or none.
 
     A host without a site goes to "*" or, if only one service is routed and no application has a route, to that service. Of
-    several services with the same route, the first by name that has a published replica gets it.
+    several services with the same route, the first by name that has a published replica gets it. A bucket takes its one
+    path from whatever else serves the host.
     """
 
     def __init__(self, settings: Settings, spawn: Spawn) -> None:
         self.by_port: dict[int, Service] = {}
         self.ports_changed = asyncio.Event()
+        self.node_tls: NodeTls | None = None
         self.closed_ports: dict[int, str] = {}  # why there is no listener
         self._settings = settings
         self._spawn = spawn
@@ -162,6 +167,7 @@ class Router:
         self._meters: dict[str, Meter] = {}
         self._sites: dict[bytes, Site] = {}
         self._fallback: Site = {}
+        self._buckets: dict[tuple[bytes, bytes], Service] = {}  # by host and name
 
     def find(self, host: bytes, target: bytes = b"/") -> Service | None:
         """Return the service for a host name in lower case and a request's target. Raises BadMessageError.
@@ -169,6 +175,8 @@ class Router:
         In "*.example.org", the star stands for one label, as in TLS.
         """
         host = host.rstrip(b".")
+        if self._buckets and (bucket := self._buckets.get((host, first_segment(target)))):
+            return bucket
         site = self._sites.get(host) or self._sites.get(b"*." + host.partition(b".")[2], self._fallback)
         has_paths = len(site) > (b"" in site)
         path = longest_prefix(target, site) if has_paths else b""
@@ -182,14 +190,19 @@ class Router:
         replicas = _without_displaced(listings)
         for service in self._services.values():
             service.hand_over_uploads(replicas.get(service.name, ()))
-        routed = [listing for listing in listings if listing.routes]
+        routed = [listing for listing in listings if listing.routes or listing.bucket]
         routed.sort(key=lambda listing: (not usable_addresses(replicas[listing.name]), listing.name))
         for listing in routed:
             key = (listing.name, listing.policy)
             if key not in self._services:
                 self._services[key] = Service(*key, self._meters.setdefault(listing.name, Meter()), self._settings, self._spawn)
-            self._services[key].configure(listing)
-        self._set_routes(routed, listings)
+            self._services[key].configure(listing, self.node_tls)
+        self._set_routes([listing for listing in routed if listing.routes], listings)
+        self._buckets = {
+            (host.encode(), each.bucket.encode()): self._services[each.name, each.policy]
+            for each in routed
+            for host in each.bucket_hosts
+        }
         current = {(listing.name, listing.policy) for listing in routed}
         for key, service in list(self._services.items()):
             service.update(replicas.get(service.name, ()))

@@ -10,6 +10,7 @@ import asyncio
 import fcntl
 import logging
 import os
+import ssl
 import sys
 import termios
 from collections.abc import Callable, Coroutine
@@ -18,7 +19,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, Settings
 from loggos.base.addresses import split_address
+from loggos.host.tls import TlsConnection
 from loggos.protocols.service_watch import UNANSWERED_S, Outcomes
+from loggos.security.tls_contexts import CLUSTER_SERVER_NAME
 
 if TYPE_CHECKING:
     from loggos.balance.balancer import Balancer
@@ -26,6 +29,39 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("loggos.proxy")
 Spawn = Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"]
+NodeTls = Callable[[], ssl.SSLContext | None]  # returns the context that trusts the cluster's present CAs, if it has any
+
+
+class _ToNode(TlsConnection):
+    """TLS to a node of the cluster."""
+
+    def __init__(self, application: UpstreamConnection, context: ssl.SSLContext) -> None:
+        super().__init__(application)
+        self.start_tls(context, is_server=False, server_name=CLUSTER_SERVER_NAME)
+        self._is_settled = asyncio.Event()
+        self._failure = "the node closed the connection"
+
+    async def handshake(self) -> None:
+        """Verify the node, and attach the application. Raises OSError."""
+        try:
+            self.advance_handshake()
+            await self._is_settled.wait()
+        except asyncio.CancelledError:
+            self.socket.abort()
+            raise
+        if not self.is_attached:
+            raise OSError(0, f"the TLS handshake failed: {self._failure}")
+
+    def handshake_done(self) -> None:
+        self.attach()
+        self._is_settled.set()
+
+    def tls_failed(self, error: ssl.SSLError) -> None:
+        self._failure = str(error)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        super().connection_lost(error)
+        self._is_settled.set()
 
 
 class UpstreamConnection(asyncio.Protocol):
@@ -67,7 +103,7 @@ class UpstreamConnection(asyncio.Protocol):
         return self.exchange is not None  # a relay may still send
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self.exchange is not None:
+        if self.exchange is not None and not isinstance(self.transport, _ToNode):
             # A replica that refuses an upload resets the connection, and a write may fail before its response was read.
             with suppress(OSError):
                 if unread := os.read(self.transport.get_extra_info("socket").fileno(), BUFFER_BYTES_MAX):
@@ -94,6 +130,8 @@ class UpstreamConnection(asyncio.Protocol):
 
         A FIN acknowledges everything that its sender had received. So these bytes arrived after the close, if at all.
         """
+        if isinstance(self.transport, _ToNode):  # the kernel counts encrypted bytes
+            return 0
         try:
             queued = fcntl.ioctl(self.transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4))
         except OSError:  # only Linux supports this on a socket
@@ -104,7 +142,7 @@ class UpstreamConnection(asyncio.Protocol):
 class Upstream:
     """One replica of a service, by its address. It is kept until it is neither listed nor has a request."""
 
-    def __init__(self, address: str, balancer: Balancer, settings: Settings, spawn: Spawn) -> None:
+    def __init__(self, address: str, balancer: Balancer, settings: Settings, spawn: Spawn, tls: NodeTls | None = None) -> None:
         self.address = address
         self.exchanges: dict[Exchange, None] = {}
         self.idle: dict[UpstreamConnection, None] = {}  # the longest idle first
@@ -115,6 +153,7 @@ class Upstream:
         self.unanswered = 0
         self._counted_s = 0.0  # when the waiting requests were last counted
         self.spawn = spawn
+        self._tls = tls
         self._balancer = balancer
         self._settings = settings
         self._probe: asyncio.Task[None] | None = None
@@ -151,9 +190,13 @@ class Upstream:
         """Open a connection. Raises OSError, which includes TimeoutError, and then ejects the replica."""
         host, port = split_address(self.address)
         connection = UpstreamConnection(self)
+        context = self._tls() if self._tls else None
+        encrypted = _ToNode(connection, context) if context else None
         try:
             async with asyncio.timeout(timeout_s):
-                await asyncio.get_running_loop().create_connection(lambda: connection, host, port)
+                await asyncio.get_running_loop().create_connection(lambda: encrypted or connection, host, port)
+                if encrypted is not None:
+                    await encrypted.handshake()
         except asyncio.CancelledError:
             with suppress(AttributeError):  # uvloop closes the transport, but leaves it in a reference cycle with its protocol
                 del connection.transport

@@ -73,7 +73,7 @@ def _cells(view: CertificateView) -> list[str]:
 
 def show_certificates(api: FleetClient, specs: Sequence[WorkloadSpec], *, is_dry_run: bool) -> None:
     """Print what happens to the certificates of a file's hosts, or of all hosts if it has [proxy] but no routes."""
-    routes = [route for spec in specs for route in spec.routes]
+    routes = [route for spec in specs for route in spec.proxied]
     proxy = next((spec for spec in specs if spec.name == PROXY), None)
     if not routes and proxy is None:
         return

@@ -25,6 +25,7 @@ from loggos.base.addresses import join_address
 from loggos.fleet.agent.closed_ports import CLOSED_PORTS
 from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.bounds import WORKLOADS_MAX
+from loggos.fleet.buckets import bucket_listings
 from loggos.fleet.commands import Release
 from loggos.fleet.route_owners import claims, site_of, site_owners
 from loggos.fleet.table_rows import Task, TaskState, Workload
@@ -210,7 +211,7 @@ class Endpoints:
             if workload is not None and machine.spec_of(workload).kind is Kind.SERVICE
         ]
         if not name:
-            services = self._with_claims(services)
+            services = [*self._with_claims(services), *bucket_listings(machine, self._context.members)]
         return Listing(self._context.log.index, tuple(services), is_live, self._cluster_id)
 
     def _with_claims(self, services: list[ServiceListing]) -> list[ServiceListing]:

@@ -16,7 +16,8 @@ from loggos.fleet.workloads import WorkloadSpec
 from loggos.node.api import ApiError, Call
 from loggos.protocols.routes import Route
 from loggos.security.access import AccessControl
-from loggos.security.grants import Principal
+from loggos.security.denials import ask_for_grant
+from loggos.security.grants import Operation, Principal, ResourceType
 from loggos.security.task_logins import WORKLOAD_SUFFIX
 
 # The key of a fleet file, the field of Resources and of NodeOffer, and how an amount is written.
@@ -28,7 +29,7 @@ _RESOURCES: Final[tuple[tuple[str, str, Callable[[int], str]], ...]] = (
 
 
 def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> None:
-    """Raise ApiError if a specification would give its tasks a role or a secret that the caller could not use (F11)."""
+    """Raise ApiError if a specification would give its tasks a role, secret or bucket that the caller could not use (F11)."""
     if spec.session is not None:
         raise ApiError(f"{spec.name[:80]} is a session, which only `loggos fleet exec` can start", 403)
     for name in (spec.name, *(secret.name for secret in spec.secrets), *filter(None, [spec.parent, prefix_of(spec.application)])):
@@ -42,13 +43,24 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
             "remove it from roles, or ask an administrator for it",
             403,
         )
+    if spec.bucket and not _may_use_tree(principal, f"/{spec.bucket}"):
+        access.record_denial(principal, "submit bucket", spec.bucket, call.client)
+        advice = ask_for_grant(principal.name, "files", f"/{spec.bucket}")
+        raise ApiError(f"{spec.name} uses the bucket {spec.bucket}, on which user {principal.name} lacks rights: {advice}", 403)
+
+
+def _may_use_tree(principal: Principal, path: str) -> bool:
+    """Return whether a user may read and change everything in a directory. Rights differ only at the paths of grants."""
+    inner = [each.name for each in principal.grants if each.resource is ResourceType.FILE and each.name.startswith(f"{path}/")]
+    operations = (Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE)
+    return all(principal.allows(each, ResourceType.FILE, name) for each in operations for name in (path, f"{path}/", *inner))
 
 
 def require_rights_to_run(access: AccessControl, call: Call, revision: Revision) -> None:
     """Raise ApiError unless the caller may start further tasks of a revision, which another user may have applied."""
     require_rights(access, call, revision.spec)
     principal = call.principal
-    if revision.spec.borrows_rights and revision.user != principal.name and not principal.is_unrestricted:
+    if revision.spec.acts_for_submitter and revision.user != principal.name and not principal.is_unrestricted:
         access.record_denial(principal, "submit as", revision.user, call.client)
         whose = f"user {revision.user}" if revision.user else "an anonymous user"
         advice = "apply it yourself, which gives it your rights, or ask an administrator"

@@ -50,7 +50,7 @@ class FitApi:
         specs = proposal.specs
         self._check(call, proposal)
         has_proxy = machine.open_tasks_of(PROXY) or any(spec.name == PROXY for spec in specs)
-        if not has_proxy and any(spec.routes for spec in specs):
+        if not has_proxy and any(spec.proxied for spec in specs):
             specs += (default_proxy(),)
         async with self._scheduling:
             fit = await asyncio.to_thread(release_fit, Tables.of(machine), specs, proposal.queues, proposal.changed)

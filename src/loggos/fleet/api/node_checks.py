@@ -96,6 +96,8 @@ def _taken_ports(spec: WorkloadSpec, nodes: Mapping[int, NodeFacts]) -> Iterator
 def _unsupported(spec: WorkloadSpec, runner: str, proxy: str) -> Iterator[Refusal]:
     if proxy and any(route.path or route.port for route in map(split_route, spec.routes)):
         yield Refusal(spec.name, "route", f"{proxy}, and has no path or TCP routes: {_PROXY_ADVICE}")
+    if proxy and spec.bucket_url:
+        yield Refusal(spec.name, "bucket_url", f"{proxy}, and serves no buckets: {_PROXY_ADVICE}")
     if runner and spec.tls and spec.tls.acme:
         yield Refusal(spec.name, "acme", f"{runner}, and cannot deliver certificates: {_RUNNER_ADVICE}")
 

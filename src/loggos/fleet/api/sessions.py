@@ -169,7 +169,7 @@ class SessionApi:
         spec = revision.spec
         if spec.session is not None:
             raise ApiError(f"{spec.name} is itself a session: name {spec.session.workload}", 409)
-        if spec.borrows_rights and revision.user != call.principal.name:  # its code would get the caller's rights
+        if spec.acts_for_submitter and revision.user != call.principal.name:  # its code would get the caller's rights
             self._context.access.record_denial(call.principal, "exec as", revision.user, call.client)
             raise ApiError(f"{spec.name} runs with the rights of user {revision.user}: only that user may enter it", 403)
 

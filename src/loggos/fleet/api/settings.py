@@ -57,6 +57,7 @@ def settings_of(spec: WorkloadSpec, next_run: str = "") -> Iterator[tuple[str, s
     yield "next run", next_run
     yield "variables", ", ".join(name for name, _ in spec.environment)
     yield "secrets", ", ".join(f"{secret.name} (version {secret.version})" for secret in spec.secrets)
+    yield "bucket", spec.bucket + (spec.bucket_url and f" at {spec.bucket_url}")
     yield "roles", ", ".join(spec.roles)
 
 

@@ -181,7 +181,7 @@ class WorkloadApi:
         machine, access = self._context.machine, self._context.access
         for spec in arguments.specs:
             require_rights(access, call, spec)
-        if routes := [route for spec in arguments.specs for route in spec.routes]:
+        if routes := [route for spec in arguments.specs for route in spec.proxied]:
             require_hosts(access, call, routes, site_owners(machine))
         for queue in arguments.queues:
             if machine.queues.get(queue.name) != queue:
@@ -263,7 +263,7 @@ class WorkloadApi:
 
     def _missing_proxy(self, specs: tuple[WorkloadSpec, ...]) -> list[WorkloadSpec]:
         """Return the proxy if these services need one and none runs. That takes no right, since the caller cannot shape it."""
-        if not any(spec.routes for spec in specs) or any(spec.name == PROXY for spec in specs):
+        if not any(spec.proxied for spec in specs) or any(spec.name == PROXY for spec in specs):
             return []
         proxy = self._context.machine.workloads.get(PROXY)
         if proxy is None or proxy.is_removed:

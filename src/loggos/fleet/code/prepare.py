@@ -22,6 +22,7 @@ from loggos.base.errors import InputError
 from loggos.fleet.code.archive import BUILT_NAME, LOCK_NAME, WHEELS_NAME, digest_of, require_free_space, unpack
 from loggos.fleet.code.request import REQUEST_VARIABLE, Request
 from loggos.fleet.runner.interface import ARCHIVE_DAMAGED
+from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES
 
 _OWN_VARIABLES: Final = ("HOME", "TMPDIR", "PORT", "TERM", "TERM", "CUDA_VISIBLE_DEVICES")  # differ between tasks, like LOGGOS_*
 _DAMAGED: Final = "the node's copy of the code was changed after it was submitted, and has been removed"
@@ -79,7 +80,8 @@ def _provide_build(archive: IO[bytes], sha256: str, request: Request) -> None:
         _unpack_code(archive)
         run_build(request.build, variables, _log)
 
-    shared = sorted(item for item in variables.items() if item[0] not in _OWN_VARIABLES and not item[0].startswith("LOGGOS_"))
+    own = (*_OWN_VARIABLES, *KEY_VARIABLES, *CA_VARIABLES)
+    shared = sorted(item for item in variables.items() if item[0] not in own and not item[0].startswith("LOGGOS_"))
     inputs = json.dumps([sha256, request.build, request.inputs, shared, sys.version_info[:2]])
     Builds(Path(request.builds)).provide(hashlib.sha256(inputs.encode()).hexdigest(), Path.cwd(), build)
 

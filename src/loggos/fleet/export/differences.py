@@ -18,6 +18,8 @@ from loggos.protocols.routes import split_route
 _WITHOUT_COUNTERPART: Final = {
     "roles": "give the pod the profile of a user with these roles",
     "may_submit": "give the pod the profile of a user who may submit",
+    "bucket": "copy it to any S3 server, and give the pod AWS_ENDPOINT_URL, AWS_STORAGE_BUCKET_NAME and an access key",
+    "bucket_url": "set AWS_ENDPOINT_URL to an endpoint that browsers can reach",
     "processes": "the kubelet's podPidsLimit applies to all pods of a node",
     "priority": "create a PriorityClass, and name it in the pod",
     "queue": "queues need an add-on such as Kueue",

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, COUNT_MAX, GPUS_MAX, LEASE_MS_MIN
+from loggos.fleet.buckets import bucket_problem, bucket_url_problem
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_memory, parse_name, parse_word, shown
@@ -37,7 +38,7 @@ PLACEMENT_KEYS: Final = ("queue", "priority", "constraints", "tolerates")
 REQUEST_KEYS: Final = ("max_body", "request_timeout")  # of a service and of [proxy]
 SHARED_KEYS: Final = (
     "code", "image", "env", "secrets", "roles", "may_submit", *RESOURCE_KEYS, "gpus", *PLACEMENT_KEYS, "spread", *TIMING_KEYS,
-    "python", "requirements", "stop_signal",
+    "python", "requirements", "stop_signal", "bucket", "bucket_url",
 )  # fmt: skip
 SERVICE_KEYS: Final = (
     "command", "replicas", "singleton", "every_node", "autoscale", "port", "route", "policy",
@@ -145,6 +146,10 @@ def read_shared(name: str, kind: Kind, section: Section, *, is_exclusive: bool =
     timing = _read_timing(section)
     if is_exclusive and timing.lease_ms < LEASE_MS_MIN:
         raise section.error("lease", f"is too short to be renewed in time: use at least {LEASE_MS_MIN / 1_000:g}s")
+    bucket = section.get("bucket", _parse_bucket, "")
+    bucket_url = section.get("bucket_url", _parse_bucket_url, "")
+    if name and "bucket_url" in section.values and not bucket:
+        raise section.error("bucket_url", 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
     return WorkloadSpec(
         name=name,
         kind=kind,
@@ -162,7 +167,24 @@ def read_shared(name: str, kind: Kind, section: Section, *, is_exclusive: bool =
         tolerates=section.each("tolerates", parse_word),
         spread=section.get("spread", parse_word, ""),
         stop_signal=section.get("stop_signal", values.parse_signal, ""),
+        bucket=bucket,
+        bucket_url=bucket and bucket_url,
     )
+
+
+def _parse_bucket(value: object) -> str:
+    name = values.parse_text(value)
+    if problem := bucket_problem(name):
+        raise InputError(problem)
+    return name
+
+
+def _parse_bucket_url(value: object) -> str:
+    """Return the URL as a browser sends its host, which is signed: in lower case, and without the scheme's own port."""
+    url = values.parse_text(value).lower().removesuffix("/")
+    if problem := bucket_url_problem(url):
+        raise InputError(problem)
+    return url.removesuffix(":443" if url.startswith("https:") else ":80")
 
 
 def _read_resources(section: Section) -> Resources:

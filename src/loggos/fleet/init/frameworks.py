@@ -156,6 +156,10 @@ def add_settings(draft: Draft, project: Project) -> None:
         draft.add_secret(name)
     if any(project.search(r"dj_database_url\.config\(|env\.db\(\)")):
         draft.add_secret("DATABASE_URL")
+    if any(project.search(r"storages\.backends\.s3")):
+        bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
+        draft.put("defaults", "bucket", bucket, "sets the AWS_* variables; remove it to keep another S3 server")
+        draft.guesses.append(f"django-storages uses the bucket {bucket}. For links that browsers can open, add bucket_url.")
     if any(project.search(r"backends\.sqlite3|sqlite:///")):
         draft.warnings.append("The code can use SQLite. Each task has its own files and loses them, so use a database server.")
     for path, found in project.search(_DEBUG_BY_DEFAULT):

@@ -60,7 +60,7 @@ def routed_hosts(fleet: FleetTables) -> dict[str, list[str]]:
     """Return the services that are not stopped, by the host of their routes."""
     hosts: dict[str, list[str]] = {}
     for workload in fleet.workloads:
-        for host in () if workload.is_stopped else hosts_in(fleet.spec_of(workload).routes):
+        for host in () if workload.is_stopped else hosts_in(fleet.spec_of(workload).proxied):
             hosts.setdefault(host, []).append(workload.name)
     return hosts
 

@@ -109,6 +109,14 @@ class StoredArchives:
         for old in sorted(other for other, _ in self._reader.listing(folder))[:-kept]:
             self._writer.delete(old)
 
+    def ensure_bucket(self, name: str) -> None:
+        """Create a workload's bucket unless it exists. Raises LaunchError if a file has its name."""
+        status = self._reader.look(f"/{name}")
+        if status is None:
+            self._writer.set("MKDIRS", f"/{name}", permission="777")
+        elif status["type"] != "DIRECTORY":
+            raise LaunchError(f"the bucket {name} cannot be created, because /{name} is a file: move it, or name another bucket")
+
     def download(self, sha256: str, target: Path) -> None:
         """Copy an archive to a local file, which appears only if it has this digest (safety rule F11). Raises LaunchError."""
         from loggos.fleet.code.archive import require_free_space

@@ -1,0 +1,39 @@
+"""The keys bucket and bucket_url, and the variables that follow from them."""
+
+from pathlib import Path
+
+import pytest
+
+from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.reader import parse_fleet_file
+from loggos.fleet.spec_levels import later_setting
+from loggos.operations.workloads.bucket_launch import with_defaults
+from loggos.protocols.s3_variables import s3_variables
+
+
+def read(lines):
+    return parse_fleet_file(f'[task.a]\ncommand = "true"\ncode = false\n{lines}', Path("fleet.toml")).specs[0]
+
+
+def test_the_url_is_stored_as_a_browser_sends_it():
+    spec = read('bucket_url = "https://Files.org:443/"\n[defaults]\nbucket = "pics"')
+    assert (spec.bucket_url, spec.proxied, later_setting(spec)) == ("https://files.org", ("files.org/pics",), "bucket")
+
+
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        *[(f'bucket = "{name}"', "3 to 63") for name in ("ab", "Pics", "a/b", "a..b", "10.0.0.1")],
+        *[(f'bucket = "{name}"', "Loggos itself") for name in ("webhdfs", "fleet")],
+        *[(f'bucket = "pics"\nbucket_url = "{url}"', "a scheme") for url in ("a.org", "http://a/b", "http://*", "http://a:65536")],
+        ('bucket_url = "http://a.org"', "has no bucket"),
+    ],
+)
+def test_mistakes_are_rejected(lines, reason):
+    with pytest.raises(InputError, match=reason):
+        read(lines)
+
+
+def test_a_workloads_own_variable_replaces_the_whole_setting():
+    own = {"AWS_ENDPOINT_URL": "https://own", "AWS_ACCESS_KEY_ID": "own", "AWS_DEFAULT_REGION": "own"}
+    assert with_defaults(own, s3_variables("https://node", "id", "secret")) == own | {"AWS_EC2_METADATA_DISABLED": "true"}
