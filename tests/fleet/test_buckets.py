@@ -85,7 +85,7 @@ def test_other_clients_need_only_the_variables(album, workload):
 
 def test_the_route_needs_a_real_signature(album, browser):
     proxy = album.proxies[0]
-    for user in process_user(), "album.web$":
+    for user in process_user(), "album.web~1":
         named = {"AWSAccessKeyId": user, "Signature": "A" * 27 + "=", "Expires": int(time.time()) + 600}
         assert browser.get(f"{proxy}/pics/a/b", params=named).status_code == 403
     assert browser.get(f"{proxy}/pics/a/b").status_code == 403

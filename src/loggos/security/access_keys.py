@@ -7,6 +7,7 @@ lasts until it is revoked or the user is removed. A task's key outlives its task
 from __future__ import annotations
 
 import base64
+import hmac
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -28,7 +29,13 @@ ENDED_TASK_KEYS_MAX: Final = 4_096
 KEY_ID: Final = re.compile(r"LGAK[A-Z2-7]{16}")  # 20 characters and a secret of 40, as some clients expect
 TASK_SEPARATOR: Final = "~"  # without security, a task's access key is "WORKLOAD~TASK"
 UNCHECKED_SECRET: Final = "unsecured"  # clients need some secret, even if the cluster has no security
+BUCKET_SEED: Final = "trusted.loggos.s3-seed"  # the extended attribute from which the secrets of such tasks are derived
 _HOUR_MS: Final = 3_600_000
+
+
+def derived_secret(seed: bytes, key_id: str) -> str:
+    """Return the secret of a task's key on a cluster without security, whose nodes have no table of keys."""
+    return hmac.new(seed, key_id.encode(), "sha256").hexdigest()[:40]
 
 
 class AccessKey(Record, frozen=True):

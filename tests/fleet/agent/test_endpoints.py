@@ -33,6 +33,7 @@ class Agent:
         self.log = self.world
         self.epoch = self.world.hosts[1].epoch
         self.config = SimpleNamespace(id=1)
+        self.members = SimpleNamespace(registrations=())
         self.now_s = 0.0
         self.spawned = tasks
         self.env = SimpleNamespace(clock=SimpleNamespace(monotonic=lambda: self.now_s), spawner=self)

@@ -2,6 +2,7 @@
 
 The signature and the key are checked on every request; the user's rights are cached for the connection. Until security is
 enforced, an access key that does not have the form of an issued one is a user's name, and its signature is not checked.
+The proxy connects from a trusted address on behalf of anyone, so what it forwards always needs a secret.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from loggos.files.claimed_users import ClaimedUsers
 from loggos.files.commands import GRANT_HOLDERS, Caller
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpConnection, HttpRequest
+from loggos.files.namespace.object_metadata import xattr
+from loggos.files.objects.keys import is_bucket_name
 from loggos.files.path_grants import MissingRight, PathGrants
 from loggos.files.s3 import signatures
 from loggos.files.s3.errors import S3Error
@@ -27,7 +30,7 @@ from loggos.files.service import FileService
 from loggos.files.sessions import Session, Sessions
 from loggos.protocols.s3_fencing import LOCK_HEADER, LOCK_TOKEN_HEADER, SESSION_TOKEN_PREFIX
 from loggos.security.access import SignInError, client_of
-from loggos.security.access_keys import KEY_ID, TASK_SEPARATOR, AccessKey
+from loggos.security.access_keys import BUCKET_SEED, KEY_ID, TASK_SEPARATOR, AccessKey, derived_secret
 from loggos.security.grants import Operation, Principal
 from loggos.security.task_logins import WORKLOAD_SUFFIX
 
@@ -40,7 +43,10 @@ _CREATE_KEY: Final = "create one with `loggos access-key create`"
 class Requester:
     """The sender of one S3 request. `chunks` checks the signatures within its body, and is None if there is no secret."""
 
-    __slots__ = ("_authenticator", "_connection", "_has_caught_up", "_session", "_signature", "by", "chunks", "payload_hash")
+    __slots__ = (
+        "_authenticator", "_connection", "_has_caught_up", "_session", "_signature",
+        "by", "chunks", "is_verified", "payload_hash",
+    )  # fmt: skip
 
     def __init__(
         self, authenticator: S3Authenticator, connection: HttpConnection, signature: Signature, session: Session, by: Caller
@@ -51,6 +57,7 @@ class Requester:
         self._session = session
         self._has_caught_up = False
         self.by = by
+        self.is_verified = False  # a secret has signed the request, as opposed to a name that was only claimed
         self.payload_hash = signature.fields.get(signatures.PAYLOAD_HASH, signatures.UNSIGNED_PAYLOAD)
         self.chunks: ChunkSignatures | None = None
 
@@ -58,11 +65,6 @@ class Requester:
     def grants(self) -> PathGrants | None:
         """The grants that restrict the user, or None if none do."""
         return self._session.grants
-
-    @property
-    def is_verified(self) -> bool:
-        """Whether a secret has signed the request, as opposed to a name that was only claimed."""
-        return self._session.caller is not None
 
     async def require(self, action: str, path: str, *operations: Operation) -> None:
         """Raise S3Error unless the user has these rights on the path. `action` names the request in the audit log."""
@@ -126,11 +128,16 @@ class S3Authenticator:
     async def _admit(self, request: HttpRequest, signature: Signature) -> Requester:
         connection = request.connection
         session = await self.sign_in(connection, signature)
-        forwarded = request.headers.get("x-forwarded-for", "")
-        by = session.caller or self._claimed_caller(signature.key_id, signature.is_presigned, connection.peer, forwarded)
+        secret = ""
+        if session.caller is not None:
+            secret = self._secret(self._keys[signature.key_id])
+        elif "x-forwarded-for" in request.headers:
+            secret = await self._verify_forwarded(request, signature)
+        by = session.caller or self._claimed_caller(signature.key_id, signature.is_presigned, connection.peer, bool(secret))
         requester = Requester(self, connection, signature, session, by)
-        if session.caller is not None and signature.timestamp:
-            requester.chunks = ChunkSignatures(signature, self._secret(self._keys[signature.key_id]))
+        requester.is_verified = bool(secret)
+        if secret and signature.timestamp:
+            requester.chunks = ChunkSignatures(signature, secret)
         lock, token = _named_lock(signature.fields)
         if request.method not in ("GET", "HEAD"):
             if by.token:
@@ -192,12 +199,22 @@ class S3Authenticator:
         assert self.access.secrets is not None
         return key.secret(self.access.secrets.sealing_keys())
 
-    def _check_claim(self, name: str, is_presigned: bool, peer: str, forwarded: str) -> Caller:
-        # A proxy connects from a trusted address on behalf of any client.
-        for address in (peer, *forwarded.replace(",", " ").split()):
-            if not self._claimed.is_trusted(address):
-                advice = "secure the cluster, or add the client's network to `trusted` under [files]"
-                raise access_denied(f"Without security, S3 serves only loopback, and this request is from {address}: {advice}")
+    async def _verify_forwarded(self, request: HttpRequest, signature: Signature) -> str:
+        """Return the secret with which a task of an unsecured cluster has signed a request for its own bucket."""
+        bucket = request.target.partition("?")[0][1:].partition("/")[0]
+        if _CLAIMED_TASK.fullmatch(signature.key_id) and is_bucket_name(bucket):
+            await self._files.read_barrier()
+            node = self._files.machine.tree.resolve([bucket]).node
+            seed = b"" if node is None else xattr(node, BUCKET_SEED)
+            if seed and signature.matches(secret := derived_secret(seed, signature.key_id)):
+                return secret
+        advice = "sign it in a workload that names this bucket, or secure the cluster and use an access key"
+        raise access_denied(f"The request came through a proxy, and has no valid signature of a task: {advice}")
+
+    def _check_claim(self, name: str, is_presigned: bool, peer: str, is_verified: bool) -> Caller:
+        if not is_verified and not self._claimed.is_trusted(peer):
+            advice = "secure the cluster, or add the client's network to `trusted` under [files]"
+            raise access_denied(f"Without security, S3 serves only loopback, and this request is from {peer}: {advice}")
         if task := _CLAIMED_TASK.fullmatch(name):
             return Caller(task[1] + WORKLOAD_SUFFIX, (GRANT_HOLDERS,), token=0 if is_presigned else -int(task[2]), address=peer)
         if not self._claimed.is_valid(name):

@@ -32,6 +32,7 @@ from loggos.files.context import WEBHDFS
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.commands import AGENT
 from loggos.fleet.runner.layout import Layout
+from loggos.security.access_keys import BUCKET_SEED
 
 if TYPE_CHECKING:
     from loggos.client.files.webhdfs import WebHdfs
@@ -113,9 +114,17 @@ class StoredArchives:
         """Create a workload's bucket unless it exists. Raises LaunchError if a file has its name."""
         status = self._reader.look(f"/{name}")
         if status is None:
-            self._writer.set("MKDIRS", f"/{name}", permission="777")
+            self._writer.set("MKDIRS", f"/{name}", permission="755")
         elif status["type"] != "DIRECTORY":
             raise LaunchError(f"the bucket {name} cannot be created, because /{name} is a file: move it, or name another bucket")
+
+    def bucket_seed(self, name: str, random: bytes) -> bytes:
+        """Return the seed of a bucket's secrets. It is `random` if the bucket had none."""
+        options = {"xattr.name": BUCKET_SEED}
+        with suppress(OSError):  # another task was first; after any other failure, the read fails too
+            self._writer.set("SETXATTR", f"/{name}", flag="CREATE", **options, **{"xattr.value": f"0x{random.hex()}"})
+        (stored,) = self._writer.get("GETXATTRS", f"/{name}", encoding="HEX", **options)
+        return bytes.fromhex((stored["value"] or "").removeprefix("0x"))
 
     def download(self, sha256: str, target: Path) -> None:
         """Copy an archive to a local file, which appears only if it has this digest (safety rule F11). Raises LaunchError."""
