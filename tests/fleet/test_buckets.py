@@ -23,10 +23,12 @@ memory = "1GiB"
 
 [service.web]
 command = "sleep 900"
+healthy_after = "0s"
 bucket_url = "{url}"
 
 [service.worker]
 command = "sleep 900"
+healthy_after = "0s"
 """
 PREAMBLE = """
 import os

@@ -218,6 +218,7 @@ class HttpConnection(asyncio.Protocol):
         self.waits_since_s: float | None = None
         self.is_idle = True
         self.is_streaming = False
+        self.served = 0  # requests that have ended
         self._is_last_request = False
         self._received: deque[bytes] = deque()
         self._at = self._received_bytes = 0  # the consumed bytes of the first buffer; the unconsumed bytes of all buffers
@@ -345,6 +346,7 @@ class HttpConnection(asyncio.Protocol):
     async def _serve(self) -> None:
         try:
             while await self._exchange():
+                self.served += 1
                 if self._received:
                     await asyncio.sleep(0)  # A client that pipelines requests must not starve the event loop.
         except FrameError as error:

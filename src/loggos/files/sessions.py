@@ -34,6 +34,7 @@ class Session:
     valid_until_ms: int
     is_catching_up: bool = False
     tracked: TrackedConnection | None = None
+    proxied_request: int | None = None  # the number of its latest request, if a proxy shares the connection among users
 
     def may_fence(self, lock: str) -> bool:
         """Return whether the user may tie writes to the lock at this path, if there is one."""
@@ -66,7 +67,8 @@ class Sessions:
 
         def rights_changed() -> None:
             session.valid_until_ms = 0
-            if not session.is_catching_up:
+            has_left = session.proxied_request is not None and session.proxied_request < connection.served
+            if not session.is_catching_up and not has_left:
                 connection.transport.abort()
 
         def adopt(latest: Principal) -> bool:

@@ -36,6 +36,7 @@ class Connection:
         self.peer = peer
         self.transport = self
         self.is_aborted = False
+        self.served = 0
 
     def get_extra_info(self, name):
         return (self.peer, 1) if name == "peername" else None
@@ -182,3 +183,18 @@ async def test_a_lock_is_named_in_headers_or_the_session_token_and_needs_a_right
     assert "InvalidToken" in await node.error(token="of another service")
     for options in ({"token": "loggos-lock:0:/l"}, {"headers": {"x-amz-loggos-lock": ""}}, {"token": token, "headers": headers}):
         assert "InvalidArgument" in await node.error(**options)
+
+
+@without_delays
+async def test_the_end_of_a_task_spares_a_proxys_connection_that_it_has_finished_with():
+    node = Node()
+    task = node.start()
+    node.change(AddTaskKey(KEY, SEALED, task, "box"), ChangeGrants((GRANT,)))
+    busy, reused = Connection(), Connection()
+    for connection in busy, reused:
+        await node.put(on=connection, headers={"X-Forwarded-For": "192.0.2.1"})
+    reused.served += 1
+    node.end(task)
+    node.change()
+    assert busy.is_aborted and not reused.is_aborted
+    assert "has ended" in await node.error(on=reused)

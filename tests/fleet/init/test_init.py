@@ -124,3 +124,8 @@ def test_the_folder_names_the_application(tmp_path, capsys):
 def test_a_folder_that_many_projects_have_is_named_after_its_parent(tmp_path):
     draft = draft_fleet_file(write_files(tmp_path / "shop/backend", {"Procfile": "web: a"}))
     assert (draft.name, draft.host) == ("shop-backend", "shop-backend.localhost")
+
+
+def test_django_storages_gets_a_bucket(tmp_path):
+    file, _ = drafted(tmp_path, DJANGO | {"site_/storage.py": "BACKEND = 'storages.backends.s3.S3Storage'"})
+    assert file["defaults"]["bucket"] == "shop-uploads"

@@ -128,10 +128,12 @@ class S3Authenticator:
     async def _admit(self, request: HttpRequest, signature: Signature) -> Requester:
         connection = request.connection
         session = await self.sign_in(connection, signature)
+        is_forwarded = "x-forwarded-for" in request.headers
+        session.proxied_request = connection.served if is_forwarded else None
         secret = ""
         if session.caller is not None:
             secret = self._secret(self._keys[signature.key_id])
-        elif "x-forwarded-for" in request.headers:
+        elif is_forwarded:
             secret = await self._verify_forwarded(request, signature)
         by = session.caller or self._claimed_caller(signature.key_id, signature.is_presigned, connection.peer, bool(secret))
         requester = Requester(self, connection, signature, session, by)
