@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 import pytest
 
@@ -104,15 +105,21 @@ def webhdfs_url(files_cluster: Cluster) -> str:
 
 
 @pytest.fixture
-def s3_endpoint_url(files_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> str:
+def s3_endpoint_url(files_cluster: Cluster) -> Iterator[str]:
     """The S3 endpoint of a cluster that only this test uses. During the test, the AWS_* variables lead clients to it."""
     from loggos.base.users import process_user
 
-    for name in [name for name in os.environ if name.startswith("AWS_")]:  # so that no test reaches the developer's account
-        monkeypatch.delenv(name)
+    # Without the developer's own settings, no test can reach a real account.
     no_files = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
-    for name, value in (s3_variables(files_cluster.s3[0], process_user(), "unchecked") | no_files).items():
-        monkeypatch.setenv(name, value)
-    if "boto3" in sys.modules:  # its default session keeps the first key that it finds
-        monkeypatch.setattr("boto3.DEFAULT_SESSION", None)
-    return files_cluster.s3[0]
+    earlier = _replace_aws_variables(s3_variables(files_cluster.s3[0], process_user(), "unchecked") | no_files)
+    yield files_cluster.s3[0]
+    _replace_aws_variables(earlier)
+
+
+def _replace_aws_variables(variables: dict[str, str]) -> dict[str, str]:
+    earlier = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
+    os.environ.update(variables)
+    boto3: Any = sys.modules.get("boto3")
+    if boto3 is not None:
+        boto3.DEFAULT_SESSION = None  # it keeps the first key that it finds
+    return earlier
