@@ -78,6 +78,7 @@ def test_status_shows_every_service(cluster: Cluster) -> None:
     assert (found["zookeeper"]["address"], found["kafka"]["address"]) == (cluster.hosts, cluster.kafka)
     rows = [line.split() for line in loggos("status", "--cluster", cluster.hosts).stdout.decode().splitlines()]
     assert all(["1", name.replace("console", "admin"), service["address"], "ok"] in rows for name, service in found.items())
+    assert ["1", "s3", found["webhdfs"]["address"], "ok"] in rows
 
 
 @pytest.mark.skipif(not os.path.exists("/proc/locks"), reason="the system does not list the holders of locks")

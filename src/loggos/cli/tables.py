@@ -92,10 +92,12 @@ def show_status(nodes: Sequence[dict[str, Any]]) -> None:
         metrics = (str(node.get(key, "")) for key in ("zxid", "connections", "latency"))
         rows.append((node["address"], "down" if "error" in node else str(node["mode"]), version, *metrics))
     show("nodes", ("address", "mode", "version", "zxid", "clients", "latency ms"), rows)
+    labels = {"console": ("admin",), "webhdfs": ("webhdfs", "s3")}  # one listener serves both
     services = [
-        (str(node.get("node", "?")), "admin" if name == "console" else name, service["address"], _health(service))
+        (str(node.get("node", "?")), label, service["address"], _health(service))
         for node in nodes
         for name, service in node.get("services", {}).items()
+        for label in labels.get(name, (name,))
     ]
     if services:
         print()
