@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import subprocess
 import sys
 import threading
@@ -16,7 +17,7 @@ from loggos.base.errors import ConfigError, OutOfSpaceError, StorageError
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import DIRECT_WRITE_BYTES_MAX, JOURNAL_SECTOR_BYTES
 from loggos.host import direct_io
-from loggos.host.disk import HostDisk, SystemCalls, make_directory
+from loggos.host.disk import HostDisk, SystemCalls, make_directory, usable_bytes
 from loggos.host.journal_thread import JOURNAL_HOLD_BYTES_MAX
 
 joined = pytest.mark.skipif(not SystemCalls.has_write_sync, reason="no RWF_DSYNC on this system")
@@ -364,3 +365,8 @@ def test_a_file_is_no_directory(tmp_path: Path) -> None:
     for path in (tmp_path / "file", tmp_path / "file" / "below"):
         with pytest.raises(NotADirectoryError):
             make_directory(path)
+
+
+def test_a_volumes_size_leaves_out_the_reserved_blocks_as_df_does():
+    blocks, free, available = 250, 175, 17
+    assert usable_bytes(os.statvfs_result((4096, 1024, blocks, free, available, 0, 0, 0, 0, 255))) == (75 + 17) * 1024

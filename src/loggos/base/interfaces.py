@@ -125,7 +125,7 @@ class Disk(Protocol):
         """Return the free space on the volume that holds the data directory."""
 
     async def volume_bytes(self) -> int:
-        """Return the total size of the volume that holds the data directory, as of the last call of `free_bytes`."""
+        """Return the usable size of the volume that holds the data directory, as of the last call of `free_bytes`."""
         ...
 
     def allocate_buffer(self, size_bytes: int) -> memoryview:

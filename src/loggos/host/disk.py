@@ -419,7 +419,7 @@ class HostDisk:
     async def volume_bytes(self) -> int:
         """Return the size of the data directory's volume, or a huge number if the file system reports none."""
         found = await self.run(self._volume) if self._measured is None else self._measured
-        return found.f_blocks * found.f_frsize or _UNKNOWN_BYTES
+        return usable_bytes(found) or _UNKNOWN_BYTES
 
     def allocate_buffer(self, size_bytes: int) -> memoryview:
         """Return an uninitialised buffer for bulk I/O. A large one ends on a page boundary if it comes from the pool."""
@@ -451,6 +451,11 @@ def data_sync(descriptor: int) -> None:
         os.fdatasync(descriptor)
     else:
         os.fsync(descriptor)
+
+
+def usable_bytes(volume: os.statvfs_result) -> int:
+    """Return the used plus the available space, on which `df` bases its percentage. Reserved blocks are neither."""
+    return (volume.f_blocks - volume.f_bfree + volume.f_bavail) * volume.f_frsize if volume.f_blocks else 0
 
 
 def sync_directory(path: Path) -> None:

@@ -69,7 +69,7 @@ REPLICA_METRICS: Final[tuple[MetricSpec[ReplicaMetrics], ...]] = (
     MetricSpec(
         "gauge",
         "loggos_disk_size_bytes",
-        "Size of the volume of the data directory when the node started.",
+        "Size of the volume of the data directory, without its reserved blocks.",
         lambda source: source.volume_bytes,
     ),
 )

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from loggos.fleet.config import FleetConfig
 from loggos.fleet.table_rows import NodeOffer
+from loggos.host.disk import usable_bytes
 from loggos.node.config import NodeConfig
 
 RESERVED_CPU_MILLI: Final = 500  # for the node's own processes, but at most a quarter of the machine
@@ -91,8 +92,7 @@ def disk_size_mib(directory: Path) -> int:
     """Return the size of the file system on which a directory is, or would be created."""
     for path in (directory, *directory.parents):
         with suppress(OSError):
-            disk = os.statvfs(path)
-            return disk.f_blocks * disk.f_frsize >> 20
+            return usable_bytes(os.statvfs(path)) >> 20
     return 0
 
 
