@@ -8,7 +8,8 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.relay.service import UNANSWERED_MAX, Service
+from loggos.fleet.agent.probes import NetworkProbe, parse_check
+from loggos.fleet.relay.service import UNANSWERED_MAX, URGENT_CHECK_S, Service
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.host.loop import new_loop
 
@@ -124,3 +125,29 @@ def test_a_silent_primary_keeps_its_connections_until_it_has_a_successor_or_stay
         await assert_reset(*last)
 
     run(scenario)
+
+
+def test_a_standby_is_checked_often_while_the_primary_is_silent():
+    """No client reconnects then, because each still waits for the dead machine's reply."""
+
+    async def scenario(rig):
+        one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
+        rig.service.update([one, two])
+        for verdict, is_urgent in ("", False), ("it did not answer", True), ("", False):
+            await rig.answer(one, verdict)
+            assert (rig.service.standby_interval_s == URGENT_CHECK_S) == is_urgent
+
+    run(scenario)
+
+
+def test_a_check_of_a_silent_port_takes_one_timeout_and_the_next_tries_tls():
+    class Silent(NetworkProbe):
+        async def _fetch(self, port, check, method):
+            attempts.append(check.is_tls)
+            raise TimeoutError
+
+    attempts = []
+    probe = Silent("127.0.0.1")
+    for _ in range(3):
+        assert "did not answer" in asyncio.run(probe.problem(1, parse_check("api:/primary", "", "", 5)))
+    assert attempts == [False, True, False]

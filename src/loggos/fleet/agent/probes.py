@@ -123,6 +123,9 @@ class NetworkProbe:
         problem = await self._attempt(port, replace(check, is_tls=is_tls), "GET")
         if not _MISUNDERSTOOD.search(problem):
             return problem
+        if "did not answer" in problem:  # the next check tries the other way, so that this one keeps its time limit
+            self._tls_ports ^= {port}
+            return problem
         other = await self._attempt(port, replace(check, is_tls=not is_tls), "GET")
         if _MISUNDERSTOOD.search(other):
             return other if is_tls else problem

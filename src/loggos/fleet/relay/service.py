@@ -27,7 +27,7 @@ CONNECT_S: Final = 2.0
 AVOID_S: Final = 5.0  # for which the others are preferred to a replica that could not be reached
 CHECK_S: Final = 1.0
 STANDBY_CHECK_S: Final = 5.0  # while the primary passes; each check may cost a TLS handshake
-URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait
+URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
 
 
@@ -38,6 +38,7 @@ class _Replica:
     chosen_s: float = -inf
     unreachable_s: float = -inf
     passing_since_s: float | None = None
+    failures: int = 0  # of checks, in a row
     checking: asyncio.Task[None] | None = None
     checked_s: float = -inf
     asked_s: float = -inf
@@ -123,6 +124,13 @@ class Service:
 
     # --- the primary ------------------------------------------------------------------------------------------------------------
 
+    @property
+    def standby_interval_s(self) -> float:
+        """The time between two checks of a replica that is not the primary."""
+        if self._primary is None:
+            return CHECK_S
+        return URGENT_CHECK_S if self._primary.failures else STANDBY_CHECK_S
+
     def _check_all(self) -> None:
         for replica in self._replicas.values():
             replica.wants_check.set()
@@ -137,22 +145,21 @@ class Service:
 
     async def _keep_checking(self, replica: _Replica, check: Check) -> None:
         probe = self._make_probe(replica.target.host)
-        failures = 0
         while True:
             problem = await probe.problem(replica.target.ports[check.port], check)
-            failures = failures + 1 if problem else 0
+            replica.failures = replica.failures + 1 if problem else 0
             replica.checked_s = monotonic()
             if problem and replica is self._primary:
                 self._check_all()
             if not problem:
                 replica.passing_since_s = replica.passing_since_s or replica.checked_s
-            elif is_refusal(problem) or failures >= UNANSWERED_MAX:
+            elif is_refusal(problem) or replica.failures >= UNANSWERED_MAX:
                 replica.passing_since_s = None
             self._choose_primary()
             _pulse(replica.has_verdict)
             replica.wants_check.clear()
             await asyncio.sleep(URGENT_CHECK_S)
-            interval_s = CHECK_S if self._primary in (None, replica) else STANDBY_CHECK_S
+            interval_s = CHECK_S if replica is self._primary else self.standby_interval_s
             await _wait(replica.wants_check, interval_s - URGENT_CHECK_S)
 
     def _choose_primary(self) -> None:
