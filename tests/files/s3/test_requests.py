@@ -127,7 +127,7 @@ async def test_only_a_download_ignores_what_a_page_adds_to_its_link(play):
         for method, path in (("PUT", "/box/k"), ("DELETE", "/box/k"), ("GET", "/box")):
             assert (await play.s3(method, f"{path}?{query}")).status == 501
     # Signature Version 2 signs the last of these like the override that it spells, so ignoring it would remove that override.
-    for query in ("acl=1", "retention=1", "partnumber=1", "x-amz-future=1", "response-content-disposition%3Da%3Bb=c"):
+    for query in ("acl=1", "retention=1", "part=1", "partnumber=1", "x-amz-future=1", "response-content-disposition%3Da%3Bb=c"):
         assert (await play.s3("GET", f"/box/k?{query}")).status == 501, query
 
 

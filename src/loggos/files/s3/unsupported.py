@@ -26,7 +26,7 @@ _DEFAULTS: Final = {  # values that ask for what Loggos does anyway
     "x-amz-tagging-directive": ("copy", "replace"),
     "versionid": ("null",),
 }
-_LATER_SUBRESOURCES: Final = ("annotation", "legal-hold", "retention")  # of an object, which version 2 does not sign
+_LATER_SUBRESOURCES: Final = ("annotation", "legal-hold", "part", "retention")  # of an object, which version 2 does not sign
 
 
 def not_implemented(feature: str) -> S3Error:
