@@ -46,6 +46,7 @@ def test_volumes_become_claims_and_a_database_a_cluster():
     assert web.popitem() == ("REDIS_URL", "redis://:$(REDIS_PASSWORD)@$(REDIS_ADDRESS)")
     assert web["REDIS_ADDRESS"] == f"notes-redis:{objects['Service/notes-redis']['ports'][0]['port']}"
     assert web["DATABASE_URL"] == {"secretKeyRef": {"name": "notes-db-app", "key": "uri"}}
+    assert web["DB_PASSWORD"] == {"secretKeyRef": {"name": "notes-db-app", "key": "password"}}
     cluster = yaml.safe_load(export(read_fleet_file(NOTES), Path("out")).files[DATABASES_NAME])
     assert (cluster["kind"], cluster["metadata"]["name"]) == ("Cluster", "notes-db") and "StatefulSet/notes-db" not in objects
 
@@ -59,3 +60,8 @@ def test_a_named_port_is_checked_and_reached(tmp_path):
     assert (container["args"], container["readinessProbe"]["httpGet"]) == (["a", "$(PORT_API)"], {"path": "/up", "port": port})
     targets = {str(each["port"]): each["targetPort"] for each in objects["Service/a"]["ports"]}
     assert targets[variables_of(objects["Deployment/b"])["A_PORT_API"]] == port
+
+
+def test_the_missing_authority_of_a_database_is_a_difference(tmp_path):
+    (tmp_path / "fleet.toml").write_text('[postgres.db]\n[service.a]\ncommand = "a"\nuses = ["db"]\nenv.CA = "${DB_CA_FILE}"')
+    assert "DB_CA_FILE is not set" in str(export(read_fleet_file(tmp_path), Path("out")).differences)

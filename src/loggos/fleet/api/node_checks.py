@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import address_parts
 from loggos.fleet.api.admission import require_rights
+from loggos.fleet.api.references import reference_warnings
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.spec_levels import SPEC_LEVEL, later_setting
@@ -75,7 +76,8 @@ class NodeChecks:
             return Submission(refusals=tuple(refusals))
         submission: Submission = await route.handler(call, arguments)
         replaces_proxy = any(each.name == PROXY and each.action == "updated" for each in submission.workloads)
-        return replace(submission, warnings=tuple(_warnings(specs, runner, "" if replaces_proxy else proxy)))
+        unknown = [] if submission.refusals else reference_warnings(agent.machine, arguments.specs)
+        return replace(submission, warnings=(*_warnings(specs, runner, "" if replaces_proxy else proxy), *unknown))
 
 
 def _older(process: str, nodes: Sequence[int]) -> str:

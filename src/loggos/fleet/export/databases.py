@@ -8,6 +8,7 @@ from loggos.fleet.export.dialect import Manifest, workload_name
 from loggos.fleet.workloads import WorkloadSpec
 
 POSTGRES_PORT: Final = 5432
+_SECRET_KEYS: Final = {"URL": "uri", "USER": "username", "PASSWORD": "password", "NAME": "dbname"}
 
 
 def cluster(spec: WorkloadSpec) -> Manifest:
@@ -36,6 +37,8 @@ def primary_host(spec: WorkloadSpec) -> str:
     return f"{workload_name(spec)}-rw"
 
 
-def url_variable(name: str, spec: WorkloadSpec) -> Manifest:
-    """Return a variable with a Cluster's URL, from the Secret that the operator writes."""
-    return {"name": name, "valueFrom": {"secretKeyRef": {"name": f"{workload_name(spec)}-app", "key": "uri"}}}
+def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
+    """Return the variables with a Cluster's URL and its parts, from the Secret that the operator writes."""
+    keys = {f"{prefix}_{part}": key for part, key in _SECRET_KEYS.items()} | ({"DATABASE_URL": "uri"} if is_only else {})
+    secret = f"{workload_name(spec)}-app"
+    return [{"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}} for name, key in keys.items()]

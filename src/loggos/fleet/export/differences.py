@@ -12,7 +12,7 @@ from loggos.fleet.export.manifests import LAG_METRIC, REQUESTS_METRIC, TLS_SECRE
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
 from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.fleet_file.values import shown
-from loggos.fleet.uses import REFERENCE
+from loggos.fleet.uses import REFERENCE, variable_prefix
 from loggos.fleet.workloads import PROXY, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
@@ -137,6 +137,10 @@ def _of_state(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "uses", f"{name} is not in this file, so its variables are left out: set them in the ConfigMap {SETTINGS_NAME}"
     if spec.uses and any(REFERENCE.search(value.rpartition("@")[0]) for _, value in spec.environment):
         yield "env", "a password that is put into a URL is not percent-encoded: use only letters and digits"
+    for database in (each for each in file.specs if each.postgres and each.name in spec.uses):
+        name = f"{variable_prefix(spec, database.name)}_CA_FILE"
+        if any(name in REFERENCE.findall(value) for _, value in spec.environment):
+            yield "env", f"{name} is not set: mount ca.crt from the Secret that CloudNativePG names CLUSTER-ca, and use its path"
 
 
 def _of_traffic(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:

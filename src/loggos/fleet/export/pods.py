@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from loggos.fleet.applications import INSTALLER_PREFIX, prefix_of
-from loggos.fleet.export.databases import POSTGRES_PORT, primary_host, url_variable
+from loggos.fleet.export.databases import POSTGRES_PORT, login_references, primary_host
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.runner.arguments import expand
@@ -157,8 +157,9 @@ def _probe(spec: WorkloadSpec, check: str, **settings: int) -> Manifest | None:
 def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifest]:
     """Return the variables through which a workload finds what it uses."""
     databases = [each for each in used if each.postgres]
-    variables = [url_variable("DATABASE_URL", databases[0])] if len(databases) == 1 else []
-    variables += [url_variable(f"{variable_prefix(spec, each.name)}_URL", each) for each in databases]
+    variables = []
+    for each in databases:
+        variables += login_references(variable_prefix(spec, each.name), each, is_only=len(databases) == 1)
     for each in used:
         host, ports = (primary_host(each), {"": POSTGRES_PORT}) if each.postgres else (workload_name(each), service_ports(each))
         values = address_variables(variable_prefix(spec, each.name), host, ports)
