@@ -59,4 +59,4 @@ def test_the_example_keeps_its_rows_through_a_power_cut(boot, stack):
 
     guest.reboot()
     assert "three short words" in page(guest)
-    assert guest.run(f"cat {LOGS} | grep -c 'not properly shut down'") == "1"
+    assert guest.run(f"cat {LOGS} | grep -ac 'cluster state: in production'") == "1"  # only the cut was unclean

@@ -86,6 +86,7 @@ def _summary(manifest: Manifest) -> dict[str, Any]:
         "partitions": len(manifest.partitions),
         "blocks": len(manifest.blocks),
         "bytes": manifest.size,
+        "warnings": manifest.warnings,
     }
 
 
@@ -101,6 +102,7 @@ def create(
     """Back up the running cluster.
 
     The backup holds everything that was acknowledged before it began. It stores only what the earlier backups at URL lack.
+    If a database or volume cannot be saved, the rest is stored, and the exit code is 1.
 
     Example: loggos backup create /mnt/backups/loggos
     """
@@ -120,11 +122,14 @@ def create(
             "use `loggos backup schedule`, or keep a copy of a node's secrets directory"
         )
     if as_json:
-        totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes, "warnings": session.warnings}
+        totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes}
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))
     else:
         sizes = f"{format_size(manifest.size)}, of which {format_size(stored_bytes)} had to be stored"
-        print(f"Backup {manifest.name} is complete: {sizes}.{' It is encrypted.' * repository.has_passphrase}")
+        outcome = "is stored, but incomplete" if session.warnings else "is complete"
+        print(f"Backup {manifest.name} {outcome}: {sizes}.{' It is encrypted.' * repository.has_passphrase}")
+    if session.warnings:
+        raise typer.Exit(ExitCode.FAILED)
 
 
 @backup_app.command()
@@ -150,6 +155,9 @@ def ls(url: Url, passphrase_file: PassphraseFileOption = None, as_json: JsonOpti
             for each in found
         ]
         show(f"backups of {found[-1]['cluster']}", ["name", "time", "partitions", "blocks", "size"], rows)
+        for each in found:
+            for warning in each["warnings"]:
+                warn(f"{each['name']}: {warning}")
     elif not names:
         warn(f"there is no complete backup in {repository.location}")
     raise typer.Exit(ExitCode.OK if len(found) == len(names) else ExitCode.FAILED)
@@ -165,7 +173,7 @@ def verify(
 ) -> None:
     """Read the backups and check every checksum.
 
-    The exit code is 1 if a backup is damaged or incomplete, or if there is none.
+    The exit code is 1 if a backup is damaged or lacks an object, or if there is none.
 
     Example: loggos backup verify /mnt/backups/loggos
     """

@@ -15,7 +15,7 @@ from loggos.base.sizes import format_size
 from loggos.cli.cluster_choice import managed_target
 from loggos.cli.connection import admin_addresses, fleet_client
 from loggos.cli.db_restore import delete_archive, restore
-from loggos.cli.exit_codes import CommandError, Situation
+from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.session import exec_command
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
@@ -23,6 +23,7 @@ from loggos.client.admin_api import AdminClient
 from loggos.operations.databases.views import PAGE, DatabaseList, DatabaseView
 
 SWITCHOVER_S: Final = 60.0
+FAILOVER_S: Final = 35.0
 POLL_S: Final = 0.25
 
 db_app = command_group("Inspect, query and restore the PostgreSQL databases of fleet files.")
@@ -143,9 +144,15 @@ def _find(admin: AdminClient, name: str) -> DatabaseView:
 
 
 def _running(cluster: str, name: str) -> str:
-    """Return the name if it is that of a database that has not been stopped."""
-    if _find(_client(cluster), name).state == "stopped":
+    """Return the name if it is that of a database with a primary, for which this waits as long as a fail-over takes."""
+    admin = _client(cluster)
+    view = _find(admin, name)
+    if view.state == "stopped":
         raise CommandError(Situation.REJECTED, f"{name} is stopped: apply its fleet file to start it")
+    if view.primary is None:
+        warn(f"{name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
+        if not poll(lambda: _find(admin, name).primary, FAILOVER_S, 1):
+            raise CommandError(Situation.REJECTED, f"{name} has no primary: see `loggos fleet why {name}`")
     return name
 
 

@@ -41,7 +41,10 @@ class RestoreSource:
 
         keys = saved_keys(self.saved_secrets) if self.saved_secrets is not None else []
         repository = open_repository(self.url, self.passphrase_file)
-        return Restore(repository, repository.manifest(self.backup), progress, saved_keys=keys, is_rehearsal=self.is_rehearsal)
+        manifest = repository.manifest(self.backup)
+        for warning in manifest.warnings:
+            warn(f"{warning}. To restore an earlier backup, see `loggos backup ls`, and name it with --backup")
+        return Restore(repository, manifest, progress, saved_keys=keys, is_rehearsal=self.is_rehearsal)
 
     def report(self, restore: Restore) -> None:
         """Warn of whatever will not work in the restored cluster."""

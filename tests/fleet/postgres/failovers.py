@@ -45,6 +45,8 @@ def suspended(processes):
         for process in processes:
             with suppress(psutil.NoSuchProcess):
                 process.resume()
+                if (parent := process.parent()) and parent.name() == "nsenter":
+                    parent.resume()  # it has stopped with its child, and would never reap it
 
 
 class Site:

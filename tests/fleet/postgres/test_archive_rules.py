@@ -1,12 +1,13 @@
 """Retention, gaps, who founds a generation, and the times of a restore."""
 
+import gzip
 from datetime import datetime
 
 import pytest
 
 from loggos.base.errors import InputError
 from loggos.cli.moments import parse_moment
-from loggos.fleet.postgres.archive import BaseBackup, has_gap, needed_backups
+from loggos.fleet.postgres.archive import BaseBackup, has_gap, is_recoverable, needed_backups, reaches
 from loggos.fleet.postgres.generations import Generation, other_holders
 
 
@@ -23,14 +24,56 @@ def test_the_last_backup_before_the_window_is_kept(since_ms, kept):
     assert "".join(each.id for each in needed_backups(backups, since_ms)) == kept
 
 
-def test_a_gap_is_a_position_that_no_timeline_has_or_a_missing_history():
-    names = [f"{timeline:08X}{at // 256:08X}{at % 256:08X}" for timeline, at in [(1, 254), (1, 255), (2, 256), (2, 257)]]
-    assert has_gap(names, names[0])  # a recovery would not find the second timeline
-    assert not has_gap(names, names[2])
-    names.append("00000002.history")
-    assert not has_gap(names, names[0])
-    assert has_gap(names[:2] + names[3:], names[0])
-    assert not has_gap(names[:2] + names[3:], names[3])
+@pytest.mark.parametrize(
+    ("segments", "last_history", "expected"),
+    [
+        ("1:254 1:255 2:256 2:257", 2, False),
+        ("1:254 1:255 2:256 2:257", 1, True),  # a recovery would not find the second timeline
+        ("2:256 2:257", 1, False),
+        ("1:254 2:256 2:257", 2, True),
+        ("1:255 1:256 2:257", 2, True),  # the segment of the fork is the deposed primary's
+        ("1:255 1:256 1:257 1:258 2:256", 2, False),
+        ("1:258 2:256 2:257", 2, True),  # so is the base backup
+        ("1:255 3:256", 3, False),  # two forks in one segment
+        ("1:255 2:256 3:257", 3, True),
+        ("2:256 1:255 1:256 4:257", 4, True),  # the base backup's timeline is no ancestor
+        ("1:255 1:256 4:257", 4, False),  # a fork between two segments
+    ],
+)
+def test_a_replay_from_the_first_segment_follows_the_newest_history(segments, last_history, expected):
+    texts = {2: b"1\t1/A0\tno recovery target specified\n", 3: b"1\t1/A0\tx\n\n2\t1/1F8\tx\n", 4: b"1\t1/1000000\tx\n"}
+    histories = {f"{timeline:08X}.history": text for timeline, text in texts.items() if timeline <= last_history}
+    pairs = [map(int, each.split(":")) for each in segments.split()]
+    names = [f"{timeline:08X}{at // 256:08X}{at % 256:08X}" for timeline, at in pairs]
+    assert has_gap([*names, *histories], names[0], histories.get) == expected
+
+
+def info(status, first):
+    return f"status={status}\nbegin_wal=00000001{first:016X}\nend_time=2026-01-31 14:05:09+00:00\n".encode()
+
+
+def test_only_a_shutdown_checkpoint_may_lie_beyond_the_archive():
+    keys = [f"1/wals/x/{timeline:08X}{at:016X}.gz" for timeline, at in ((1, 5), (2, 3))]  # the first is a deposed primary's
+    assert [reaches(keys, lsn) for lsn in (0x3000100, 0x4000000, 0x4000028, 0x4000060)] == [True, True, True, False]
+    assert not reaches([], 1)
+
+
+def test_a_damaged_history_is_a_gap():
+    objects = {f"1/wals/{at:08X}00000000/{at:08X}{at:016X}.gz": b"" for at in (1, 2)}
+    objects["1/base/20260130T140500/backup.info"] = info("DONE", 1)
+    whole = gzip.compress(b"1\t0/20000A0\tno recovery target specified\n")
+    for history in whole, whole[:-9], whole[:10] + b"\xff" * 9, b"text", b"":
+        objects["1/wals/00000002.history.gz"] = history
+        assert is_recoverable(objects, objects.get) == (history == whole)
+
+
+def test_only_a_complete_base_backup_makes_up_for_a_gap():
+    objects = {f"1/wals/0000000100000000/00000001{at:016X}.gz": b"" for at in (2, 4, 5)}
+    assert not is_recoverable(objects, objects.get)
+    objects["1/base/20260130T140500/backup.info"] = info("DONE", 2)
+    for status in "STARTED", "FAILED", "DONE":
+        objects["1/base/20260131T140500/backup.info"] = info(status, 4)
+        assert is_recoverable(objects, objects.get) == (status == "DONE")
 
 
 @pytest.mark.parametrize(

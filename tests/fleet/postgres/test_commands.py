@@ -46,3 +46,26 @@ def test_a_user_sees_only_what_it_may_view(fleet, tmp_path):
     (seen,) = json.loads(as_eve("ls", "--json").stdout)["databases"]
     assert (seen["instances"][0]["role"], seen["used_by"]) == ("primary", [])
     assert "--op exec" in as_eve("psql", "shop.db").stderr
+
+
+@pytest.mark.full
+def test_psql_says_that_a_database_has_no_primary(fleet, tmp_path):
+    (tmp_path / "fleet.toml").write_text("[postgres.absent]\nversion = 98")
+    fleet.cli("fleet", "apply", "--detach", cwd=tmp_path)
+    done = fleet.cli("db", "psql", "absent", check=False)
+    assert done.returncode == 1 and "has no primary: see `loggos fleet why absent`" in done.stderr, done.stderr
+
+
+def test_references_that_cannot_be_replaced_get_warnings(fleet, tmp_path):
+    env = 'env = { A = "${DB_USER}", B = "${A}", C = "${PORT}", DB_NAME = "${DB_NAME}" }'
+    (tmp_path / "fleet.toml").write_text(SHOP.replace("shop", "wiki").replace("[defaults]", f"[defaults]\n{env}"))
+    warnings = " ".join(fleet.cli("fleet", "apply", "--dry-run", cwd=tmp_path).stderr.split())
+    assert [warnings.count(each) for each in ("of its own", "ports are chosen", "refers to itself")] == [1, 1, 1], warnings
+
+
+def test_a_misspelt_reference_gets_a_warning(fleet, tmp_path):
+    fleet.cli("secret", "set", "KEY", "--app", "blog", "--generate")
+    env = 'env = { A = "${DB_ADRESS} ${DB_URL} ${DATABASE_URL} ${DB_PORT_PATRONI} ${KEY} ${LOGGOS_NODE}", B = "${DB_ADRESS}" }'
+    (tmp_path / "fleet.toml").write_text(SHOP.replace("shop", "blog").replace("[defaults]", f"[defaults]\n{env}"))
+    warnings = " ".join(fleet.cli("fleet", "apply", "--dry-run", cwd=tmp_path).stderr.split())
+    assert warnings.count("is unknown") == 1 and "did you mean DB_ADDRESS?" in warnings, warnings

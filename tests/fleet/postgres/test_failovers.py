@@ -60,3 +60,12 @@ def test_a_standby_whose_wal_is_gone_is_cloned_again(site):
         wait_for(lambda: administer(f"SELECT 1 FROM pg_ls_waldir() WHERE name = '{needed}'") == [], step=write_segment)
     site.await_health()
     site.check()
+
+
+def test_writes_and_archiving_survive_a_rotation_of_the_clusters_ca(site):
+    machine = site.machines[1]
+    machine.run("loggos secure rotate-ca")
+    machine.run("loggos secure rotate-ca --finish --yes")
+    site.await_health()
+    site.fail_over("kill")  # the instance that returns needs its passwords, which have another key
+    assert "is complete" in machine.run("loggos backup backups")

@@ -6,6 +6,7 @@ import psycopg
 import pytest
 
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
+from tests.fleet.postgres.test_recovery import Primary
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
 
@@ -52,6 +53,12 @@ def test_the_application_gets_the_database_that_its_file_describes(fleet):
     expected = {"shared_buffers": "160MB", "max_slot_wal_keep_size": "256MB", "max_connections": "120", "jit": "off"}
     expected |= {"data_checksums": "on", "is_superuser": "off"}
     assert {name: setting(fleet, name) for name in expected} == expected
+
+
+def test_the_parts_of_the_url_suffice_to_connect(fleet):
+    parts = {"host": "HOST", "port": "PORT", "user": "USER", "password": "PASSWORD", "dbname": "NAME", "sslrootcert": "CA_FILE"}
+    options = {option: url_of(fleet, variable=f"DB_{part}") for option, part in parts.items()}
+    assert query(psycopg.conninfo.make_conninfo(sslmode="verify-full", **options), "SELECT count(*) FROM born") == [(1,)]
 
 
 def test_another_version_is_refused_although_the_file_named_none(fleet, folder):
@@ -104,6 +111,10 @@ def test_data_and_passwords_outlive_the_application(fleet, folder):
     assert query(url_of(fleet), "TABLE born") == born
 
 
+def await_strictness(server, is_strict):
+    wait_for(lambda: server.api("/config")["synchronous_mode_strict"] == is_strict, poll_s=0.5)
+
+
 @pytest.mark.full
 def test_a_database_grows_and_shrinks(tmp_path):
     with running_fleet(3) as fleet:
@@ -112,6 +123,15 @@ def test_a_database_grows_and_shrinks(tmp_path):
             apply(fleet, tmp_path, f"{BASE}replicas = {replicas}")
             query(url_of(fleet), "INSERT INTO born SELECT now()")
             assert bool(setting(fleet, "synchronous_standby_names")) == (replicas > 1)
-            address = f"https://127.0.0.1:{url_of(fleet, variable='DB_PORT_PATRONI')}/config"
-            assert httpx.get(address, verify=False, trust_env=False).json()["synchronous_mode_strict"] == (replicas > 1)
+            server = Primary(fleet, "shop.db").server
+            await_strictness(server, replicas > 1)
+            server.api("/config", {"synchronous_mode_strict": replicas == 1}, method="PATCH")  # as a late former revision would
+            await_strictness(server, replicas > 1)
         assert len(query(url_of(fleet), "TABLE born")) == 3
+
+
+@pytest.mark.full
+def test_a_release_command_waits_for_the_databases_update(fleet, folder):
+    migration = "psql $DATABASE_URL -c \\\"CREATE TABLE seen AS SELECT current_setting('work_mem')\\\""
+    apply(fleet, folder, BASE.replace(MIGRATION, migration) + 'settings = { work_mem = "7MB" }')
+    assert query(url_of(fleet), "TABLE seen") == [("7MB",)]

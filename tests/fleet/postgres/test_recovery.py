@@ -16,7 +16,7 @@ from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminError
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.postgres import names
-from loggos.fleet.postgres.archive import Archive, has_gap
+from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.base_backups import DAY_MS, BaseBackups
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.server import Server
@@ -27,7 +27,7 @@ from tests.fleet.running import running_fleet, service
 from tests.operations.backup.test_restored_fleet import PASSPHRASE, running
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.full, pytest.mark.process, needs_postgres]
+pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1_800), needs_postgres]
 
 APPLICATION = """
 [application]
@@ -207,10 +207,61 @@ def test_retention_and_damaged_archives(tmp_path):
         assert fleet.cli("backup", "verify", str(tmp_path / "backups"))
 
 
+def test_a_backup_is_incomplete_until_a_base_backup_follows_a_gap(tmp_path):
+    with explained(running_fleet(1, secure=True)) as fleet:
+        apply(fleet, tmp_path, "[postgres.db]")
+        primary = Primary(fleet, "db")
+        wait_for(lambda: (status := fleet.call("db.archive", name="db"))["latest_ms"] > status["base_backup_ms"], poll_s=2)
+        for number in 1, 2:  # the primary has read its archive, and does so again only after CATALOG_S
+            primary.insert(number)
+            flush(fleet)
+        lost = primary.archive.segments(1)[-2]
+        fleet.cli("fs", "rm", f"/postgres.db/1/wals/{lost[:16]}/{lost}.gz")
+        assert "archive has a gap" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        assert "archive has a gap" in refusal(fleet, "db", "restore", "db", "--as", "copy")
+        assert "may fail" in fleet.call("db.plan_restore", name="db", copy="copy", time_ms=int(time.time() * 1000))["warning"]
+        assert "archive has a gap" in " ".join(fleet.cli("backup", "ls", str(tmp_path / "backups")).stderr.split())
+        restored = loggos("restore", str(tmp_path / "backups"), "--data", str(tmp_path / "restored"))
+        assert restored.returncode == 0 and "archive has a gap" in " ".join(restored.stderr.decode().split())
+        assert primary.maintain(0) == 2
+        complete = json.loads(fleet.cli("backup", str(tmp_path / "backups"), "--json").stdout)["name"]
+
+        fleet.stop("db")
+        flush(fleet)
+        fleet.cli("fs", "rm", "-r", "/postgres.db/1/base")
+        assert "it is stopped" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        pruned = json.loads(fleet.cli("backup", "prune", str(tmp_path / "backups"), "--keep=1", "--json").stdout)
+        assert pruned["kept"][:-1] == [complete] and len(pruned["removed"]) == 1
+        fleet.cli("volume", "rm", "db", "--yes")
+        assert "archive has a gap" in refusal(fleet, "db", "restore", "db", "--as", "copy")
+        assert "delete-archive" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        fleet.cli("db", "delete-archive", "db", "--yes")
+        flush(fleet)
+
+
+def test_commits_that_cannot_be_archived_are_not_promised(tmp_path):
+    with explained(running_fleet(1)) as fleet:
+        apply(fleet, tmp_path, "[postgres.db]")
+        primary = Primary(fleet, "db")
+        flush(fleet)
+        primary.sql("ALTER SYSTEM SET archive_command = 'false'; SELECT pg_reload_conf()")
+        primary.insert(1)
+        fleet.stop("db")  # before it has reported the failure
+        assert "last WAL was not archived" in refusal(fleet, "backup", str(tmp_path / "backups"))
+        apply(fleet, tmp_path, "[postgres.db]")
+        primary = Primary(fleet, "db", after=primary.task)
+        assert "does not reach that time yet" in refusal(fleet, "db", "restore", "db", "--as", "copy", "--time", primary.now())
+        primary.sql("ALTER SYSTEM RESET archive_command; SELECT pg_reload_conf()")
+        primary.insert(2)
+        fleet.stop("db")
+        flush(fleet)
+
+
 def test_a_fail_over_leaves_no_gap_and_three_lost_volumes_recover(tmp_path):
     with explained(running_fleet(3)) as fleet:
         apply(fleet, tmp_path, "[postgres.db]\nreplicas = 3")
         first = Primary(fleet, "db")
+        flush(fleet)  # a standby archives nothing from before it was cloned
         first.sql("ALTER SYSTEM SET archive_command = 'false'; SELECT pg_reload_conf()")
         for number in 1, 2:
             first.insert(number)
@@ -222,7 +273,7 @@ def test_a_fail_over_leaves_no_gap_and_three_lost_volumes_recover(tmp_path):
         second.insert(4)
         flush(fleet)
         assert second.generation == 1
-        assert not has_gap(second.archive.wal_files(1), second.archive.backups()[0].first_segment)
+        assert second.archive.is_recoverable(1) and len(second.archive.backups()) == 1
         wait_for(lambda: not fleet.call("db.archive", name="db")["failure"], poll_s=2)
         earlier = {task["id"] for task in fleet.ready("db", 3)}
         lose_volumes(fleet, "db")
@@ -230,3 +281,5 @@ def test_a_fail_over_leaves_no_gap_and_three_lost_volumes_recover(tmp_path):
         third = Primary(fleet, "db")
         third.insert(5)
         assert (third.generation, third.sql(ROWS)) == (2, "12345")
+        fleet.stop("db")
+        flush(fleet)

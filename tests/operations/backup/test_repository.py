@@ -25,7 +25,7 @@ from loggos.node.disaster_recovery import read_state
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.membership.saved_members_store import record_store
 from loggos.node.startup import check_data_directory
-from loggos.operations.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry
+from loggos.operations.backup.manifest import NOTHING_SAVED, BatchPiece, BlockEntry, Manifest, PartitionEntry
 from loggos.operations.backup.messages import CHUNK_LENGTH, BackupError
 from loggos.operations.backup.repository import Repository, object_path
 from loggos.operations.backup.repository_lock import LOCK_REFRESH_S, LOCK_STALE_S, RepositoryLock
@@ -59,9 +59,9 @@ def store(repository, data):
     return piece
 
 
-def add_backup(repository, name, *contents, state=(), partitions=()):
+def add_backup(repository, name, *contents, state=(), partitions=(), warnings=()):
     blocks = [BlockEntry(number, [store(repository, data)]) for number, data in enumerate(contents)]
-    manifest = Manifest(name, "orders", "1.0", 1, 1_000, False, list(state), list(partitions), blocks)
+    manifest = Manifest(name, "orders", "1.0", 1, 1_000, False, list(state), list(partitions), blocks, warnings=list(warnings))
     repository.write_manifest(manifest)
     return manifest
 
@@ -100,6 +100,47 @@ def test_prune_deletes_nothing_if_a_backup_to_keep_is_damaged(repository, damage
     with pytest.raises(BackupError, match="nothing was deleted"):
         prune(repository, 1)
     assert not Verifier(repository).check([NAMES[0]])[NAMES[0]]
+
+
+@pytest.mark.parametrize(
+    ("backups", "kept"),
+    [
+        ("- - a a", [1, 3]),
+        ("- a a ab ab", [0, 2, 4]),  # a lasting failure of one database does not cost the other its last backup
+        ("- a b", [1, 2]),
+        ("- * a", [0, 2]),
+        ("- a * *", [0, 1, 3]),
+        ("a ab -", [2]),
+        ("- -/replaced a", [0, 1, 2]),  # its repair may have made it intact
+        ("- -/missing a", [0, 2]),
+        ("-/verified - - a/verified", [0, 2, 3]),
+    ],
+)
+def test_prune_spares_the_last_backup_that_saved_each_workload(repository, backups, kept):
+    """A word has the workloads that a backup could not save, with * for all, and then its state."""
+    for day, word in enumerate(backups.split(), 1):
+        unsaved, _, state = word.partition("/")
+        name = f"2026010{day}T000000.000Z-00000000"
+        warnings = [f"{NOTHING_SAVED if each == '*' else each}: cause {day}" for each in unsaved.strip("-")]
+        (piece,) = add_backup(repository, name, name.encode(), warnings=warnings).pieces()
+        if state == "missing":
+            repository.remove(object_path(piece.sha256))
+        elif state:
+            repository.mark(state, name)
+    names = repository.names()
+    assert prune(repository, 1).kept == [names[at] for at in kept]
+
+
+def test_a_spared_backup_does_not_replace_the_last_verified_one(repository):
+    add_backup(repository, NAMES[0], b"spared")
+    add_backup(repository, NAMES[1], b"intact", warnings=["a: stopped"])
+    (piece,) = add_backup(repository, NAMES[2], b"changed", warnings=["a: stopped"]).pieces()
+    repository.write(object_path(piece.sha256), b"chanced")
+    for name in NAMES[:2]:
+        repository.mark("verified", name)
+    with pytest.raises(BackupError, match="the last verified backup stays"):
+        prune(repository, 1)
+    assert repository.names() == NAMES
 
 
 def test_a_lock_excludes_the_other_kind_until_its_holder_has_given_up(repository):

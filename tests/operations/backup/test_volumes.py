@@ -99,7 +99,8 @@ def test_redis_is_backed_up_by_its_command_and_restored(tmp_path):
         fleet.cli("backup", "schedule", url, "--every=1d")
         wait_for(lambda: admin(tmp_path / "data/admin.profile").call("backup/destinations")[0]["status"]["is_pruned"])
         redis(fleet, "config", "set", "requirepass", "another")
-        done = fleet.cli("backup", url, "--json")
+        done = fleet.cli("backup", url, "--json", check=False)
+        assert done.returncode == 1
         [warning] = json.loads(done.stdout)["warnings"]
         assert "redis/0/data: its backup command failed: exit code 1" in warning
     loggos("restore", url, f"--data={tmp_path / 'restored'}", "--nodes=1", **PASSPHRASE)

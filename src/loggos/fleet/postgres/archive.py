@@ -8,13 +8,15 @@ Barman is licensed under the GPL, so it is run and never imported.
 
 from __future__ import annotations
 
+import gzip
 import math
 import os
 import re
 import shlex
 import subprocess
 import tempfile
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import zlib
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -28,7 +30,10 @@ FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node'
 FETCH_AHEAD: Final = 16
 SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
 _WAL_FILE: Final = re.compile(r"/([0-9A-F]{24}|[0-9A-F]{8}\.history)\.gz$")
-_SEGMENTS_PER_LOG: Final = 256  # of 16 MiB
+_FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")  # in a history: an ancestor, and the LSN at which it ends
+SEGMENT_BYTES: Final = 16 << 20
+_SEGMENT_HEADER_BYTES: Final = 40
+_SEGMENTS_PER_LOG: Final = 256
 
 
 class BaseBackup(NamedTuple):
@@ -122,12 +127,20 @@ class Archive:
     def wal_files(self, generation: int) -> list[str]:
         """Return the names of a generation's complete WAL segments and timeline histories."""
         with self._client() as s3:
-            return [found[1] for key in self._keys(s3, f"{generation}/wals/") if (found := _WAL_FILE.search(key))]
+            return list(_wal_files(self._keys(s3, f"{generation}/wals/")))
+
+    def is_recoverable(self, generation: int) -> bool:
+        """Return whether a generation's newest base backup leads to its newest WAL."""
+        with self._client() as s3:
+            return is_recoverable(self._keys(s3, f"{generation}/"), lambda key: self._read(s3, key))
+
+    def _read(self, s3: Any, key: str) -> bytes:
+        return bytes(s3.get_object(Bucket=self.bucket, Key=key)["Body"].read())
 
     def _catalog(self) -> list[BaseBackup]:
         with self._client() as s3:
             keys = [key for each in self._generations(s3) for key in self._keys(s3, f"{each}/base/") if key.endswith(".info")]
-            return sorted(_parse_backup(key, s3.get_object(Bucket=self.bucket, Key=key)["Body"].read()) for key in keys)
+            return sorted(_parse_backup(key, self._read(s3, key)) for key in keys)
 
     def _generations(self, s3: Any) -> list[int]:
         pages = s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Delimiter="/")
@@ -191,20 +204,55 @@ def _parse_backup(key: str, info: bytes) -> BaseBackup:
     return BaseBackup(int(generation), name, end_ms, fields["begin_wal"])
 
 
+def _wal_files(keys: Collection[str]) -> dict[str, str]:
+    """Return the keys of the segments and histories among `keys`, by PostgreSQL's names."""
+    return {found[1]: key for key in keys if (found := _WAL_FILE.search(key))}
+
+
+def is_recoverable(keys: Collection[str], read: Callable[[str], bytes]) -> bool:
+    """Return whether the objects of one generation have a complete base backup, and all WAL from there to their newest."""
+    backups = (_parse_backup(key, read(key)) for key in sorted(keys, reverse=True) if key.endswith(".info"))
+    newest = next((backup for backup in backups if backup.end_ms), None)
+    files = _wal_files(keys)
+    try:
+        return newest is not None and not has_gap(files, newest.first_segment, lambda name: gzip.decompress(read(files[name])))
+    except (EOFError, gzip.BadGzipFile, zlib.error):
+        return False
+
+
+def reaches(keys: Collection[str], lsn: int) -> bool:
+    """Return whether the newest segment among a generation's objects has the last record before `lsn`, or is a later one.
+
+    A clean shutdown archives everything but its own checkpoint, which is the first record of the next segment.
+    """
+    newest = max(filter(str.isalnum, _wal_files(keys)), default="")
+    return bool(newest) and lsn <= (_position(newest) + 1) * SEGMENT_BYTES + _SEGMENT_HEADER_BYTES
+
+
 def needed_backups(backups: Sequence[BaseBackup], since_ms: int) -> Sequence[BaseBackup]:
     """Return the backups from the last one that had ended by `since_ms` on."""
     return backups[max((at for at, backup in enumerate(backups) if backup.end_ms <= since_ms), default=0) :]
 
 
-def has_gap(files: Collection[str], first: str) -> bool:
-    """Return whether a replay from the segment `first` to the newest one would lack a position, or a timeline's history."""
+def _position(segment: str) -> int:
+    return int(segment[8:16], 16) * _SEGMENTS_PER_LOG + int(segment[16:], 16)
 
-    def position(name: str) -> int:
-        return int(name[8:16], 16) * _SEGMENTS_PER_LOG + int(name[16:], 16)
 
-    segments = list(filter(str.isalnum, files))
+def has_gap(files: Collection[str], first: str, read: Callable[[str], bytes]) -> bool:
+    """Return whether a replay from the segment `first` would miss the newest one. `read` returns a history file's text."""
+    segments = set(filter(str.isalnum, files))
     newest = max([first, *segments])
+    timeline = int(first[:8], 16)
+    histories = [f"{each + 1:08X}.history" for each in range(timeline, int(newest[:8], 16))]
     # After a crash, Patroni clears the queue of files to archive. PostgreSQL queues the segments again, but no history.
-    if any(f"{timeline + 1:08X}.history" not in files for timeline in range(int(first[:8], 16), int(newest[:8], 16))):
+    if any(name not in files for name in histories):
         return True
-    return not set(map(position, segments)).issuperset(range(position(first), position(newest) + 1))
+    # The segment of a fork belongs to the later timeline. A deposed primary may archive its own, and further ones.
+    forks = _FORK.findall(read(histories[-1])) if histories else ()
+    ends = {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(offset, 16) // SEGMENT_BYTES for parent, log, offset in forks}
+    ends[int(newest[:8], 16)] = _position(newest) + 1
+    if ends.get(timeline, 0) <= _position(first):
+        return True
+    archived = {(int(name[:8], 16), _position(name)) for name in segments}
+    positions = range(_position(first), _position(newest) + 1)
+    return any((min(each for each, end in ends.items() if at < end), at) not in archived for at in positions)

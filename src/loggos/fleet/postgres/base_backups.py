@@ -12,7 +12,7 @@ from typing import Final
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
-from loggos.fleet.postgres.archive import Archive, BaseBackup, has_gap
+from loggos.fleet.postgres.archive import Archive, BaseBackup
 from loggos.fleet.postgres.archive_status import ArchiveStatus, utc_text
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.programs import DatabaseError
@@ -59,7 +59,7 @@ class BaseBackups:
             backups = archive.backups()
             self._catalog = replace(status_of(backups), failure=self._catalog.failure)
             own = [backup for backup in backups if backup.generation == generation]
-            if not own or abs(now_ms - own[-1].end_ms) >= DAY_MS or has_gap(archive.wal_files(generation), own[-1].first_segment):
+            if not own or abs(now_ms - own[-1].end_ms) >= DAY_MS or not archive.is_recoverable(generation):
                 archive.back_up(generation, self._instance.server.libpq("postgres"))
             archive.prune(generation, now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS)
             self._catalog = status_of(archive.backups())

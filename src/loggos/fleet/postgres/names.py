@@ -28,3 +28,9 @@ def namespace_of(database: str) -> str:
 def member_name(replica: int) -> str:
     """Return what Patroni calls an instance."""
     return f"replica-{replica}"
+
+
+def login_variables(prefix: str, url: str, password: str, authority: str, *, is_only: bool) -> dict[str, str]:
+    """Return what a workload gets for a database besides its address. Many programs cannot take libpq's URL, only its parts."""
+    parts = {"URL": url, "USER": OWNER, "PASSWORD": password, "NAME": DATABASE, "CA_FILE": authority}
+    return {f"{prefix}_{part}": value for part, value in parts.items()} | ({"DATABASE_URL": url} if is_only else {})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import time
@@ -9,6 +10,7 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from loggos.fleet.postgres.archive import SEGMENT_BYTES
 from loggos.fleet.postgres.bootstrap import extension_statements
 from loggos.fleet.postgres.configuration import shared_configuration
 from loggos.fleet.postgres.instance import Instance
@@ -22,8 +24,18 @@ logger = logging.getLogger("loggos.postgres")
 FAILED_STARTS_MAX: Final = 5
 STALLED_CHECKS: Final = 10  # in a row, after which a standby that neither streams nor replays looks for the cause
 HANDOVER_S: Final = 10  # for which a stopping primary waits until a standby is synchronous
-_SEGMENT_BYTES: Final = 16 << 20
 _OLDEST_SEGMENT: Final = "SELECT min(right(name, 16)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
+
+
+def wanted_strictness(replicas: int, status: dict[str, Any]) -> bool | None:
+    """Return whether commits must wait for a standby, given an instance's revision and status, or None if it has no say.
+
+    While a database grows or shrinks, its instances have different revisions. They cannot disagree for long, because a standby
+    that streams is one that its primary lists.
+    """
+    if replicas > 1:
+        return True if status.get("replication_state") == "streaming" else None
+    return False if status["role"] == "primary" and not status.get("replication") else None
 
 
 class Upkeep:
@@ -35,8 +47,6 @@ class Upkeep:
         self._has_run = False
         self._failed_starts = 0
         self._lacks_extensions = bool(instance.postgres.extensions)
-        self._has_streamed = False
-        self._had_standbys = False
         self._has_restarted = False
         self._position = 0
         self._limits_position = 0
@@ -74,21 +84,24 @@ class Upkeep:
         if self._stalled_checks >= STALLED_CHECKS:
             self._stalled_checks = 0
             self._clone_if_left_behind()
-        self._adjust_strictness(is_streaming, has_standbys=bool(status.get("replication")))
+        self._adjust_strictness(status)
         if status.get("pending_restart") and not self._has_restarted:
             self._restart_for_lower_limits(is_primary)
         if is_primary and self._lacks_extensions:
             self._server.sql(extension_statements(self._instance), timeout_s=60)
             self._lacks_extensions = False
 
-    def _adjust_strictness(self, is_streaming: bool, has_standbys: bool) -> None:
-        """Make commits need a standby once there is one, and undo that if the growth from one replica was reverted."""
-        is_replicated = self._instance.replicas > 1
-        is_due = (is_streaming and not self._has_streamed) if is_replicated else (self._had_standbys and not has_standbys)
-        if is_due:
-            self._server.api("/config", {"synchronous_mode_strict": is_replicated}, method="PATCH")
-        self._has_streamed |= is_streaming
-        self._had_standbys = has_standbys
+    def _adjust_strictness(self, status: dict[str, Any]) -> None:
+        wanted = wanted_strictness(self._instance.replicas, status)
+        if wanted is not None and wanted != self._saved_strictness():
+            self._server.api("/config", {"synchronous_mode_strict": wanted}, method="PATCH")
+
+    def _saved_strictness(self) -> bool | None:
+        """Read Patroni's copy of the shared configuration, which spares a request in each check."""
+        try:
+            return bool(json.loads((self._instance.data / "patroni.dynamic.json").read_bytes())["synchronous_mode_strict"])
+        except (OSError, ValueError, KeyError):
+            return None
 
     def _primary(self) -> Server:
         for member in self._server.api("/cluster")["members"]:
@@ -100,7 +113,7 @@ class Upkeep:
     def _clone_if_left_behind(self) -> None:
         primary = self._primary()
         oldest = primary.sql(_OLDEST_SEGMENT)
-        oldest_position = (int(oldest[:8], 16) << 32) + int(oldest[8:], 16) * _SEGMENT_BYTES
+        oldest_position = (int(oldest[:8], 16) << 32) + int(oldest[8:], 16) * SEGMENT_BYTES
         if 0 < self._position < oldest_position and primary.is_primary():
             logger.warning("the primary has removed the WAL that this standby needs, so it is cloned again")
             self._server.api("/reinitialize", {})

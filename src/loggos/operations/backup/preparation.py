@@ -32,7 +32,7 @@ class Preparation(NamedTuple):
 def preparations(registry: StateMachineRegistry) -> list[Preparation]:
     """Return the steps that a backup of this state needs."""
     fleet = cast("FleetTables | None", registry.machines.get(FLEET))
-    specs = [fleet.spec_of(row) for row in fleet.workloads if not row.is_stopped and not row.is_removed] if fleet else []
+    specs = [fleet.spec_of(row) for row in fleet.workloads if not row.is_removed] if fleet else []
     loss = "may lack the latest commits of database"
     copied = {volume.workload for volume in fleet.volumes if backup_settings(fleet, volume)} if fleet else set()
     copies = [Preparation("volume.copy", name, COPY_S + 30, f"has no current copy of {name}") for name in sorted(copied)]

@@ -7,17 +7,21 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
 
+from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.operations.backup.manifest import NOTHING_SAVED
 from loggos.operations.backup.messages import AnyDataRequest, BackupError, Begun, ReadCuts
 from loggos.operations.backup.state_machine import LEASE_MS
 from loggos.streams.backup import PartitionCut
 
 PREPARE_S: Final = 3_600.0  # each step has a shorter limit of its own
+PREPARE_RETRY_S: Final = 2.0  # so that another node takes over from one that fails meanwhile
 RENEW_EVERY_S: Final = 10.0
 RETRY_DELAYS_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0, 4.0, 8.0)  # together longer than it takes to fence a node and elect leaders
 CUT_RETRY_DELAYS_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)  # how long a data process may lag behind the log when a backup begins
@@ -72,11 +76,12 @@ class BackupSession:
 
     def prepare(self) -> None:
         """Have the fleet's data brought into Loggos files (preparation.py), and set `warnings`."""
+        call = partial(self._api.call, "backup/prepare", timeout_s=PREPARE_S)
         try:
-            self.warnings = self._api.call("backup/prepare", timeout_s=PREPARE_S)
+            self.warnings = retry(call, (ConnectError, OutcomeUnknown), PREPARE_RETRY_S, 1)
         except (AdminError, ConnectError, OutcomeUnknown) as error:
             is_older_node = isinstance(error, AdminError) and error.status == 404  # whose cluster can have no volumes
-            self.warnings = [] if is_older_node else [f"the backup may lack the latest data of databases and volumes: {error}"]
+            self.warnings = [] if is_older_node else [f"{NOTHING_SAVED}: {error}"]
 
     def begin(self, location: str, after: str) -> None:
         """Begin a backup to `location`, and ask each partition's leader which offsets to copy.

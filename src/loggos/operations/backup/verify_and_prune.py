@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
 from loggos.base.errors import ConfigError
-from loggos.operations.backup.manifest import Manifest, Piece
+from loggos.operations.backup.manifest import NOTHING_SAVED, Manifest, Piece
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository, object_path
 from loggos.operations.backup.repository_lock import RepositoryLock
@@ -97,7 +97,8 @@ def prune(
     """Delete all backups except the newest `keep` and those named in `also_keep`, and all data that these do not need.
 
     Raises BackupError, before anything is deleted, while a backup is running or if a backup to keep lacks some of its data.
-    A backup that a repair has replaced does not count toward `keep`.
+    A backup that a repair has replaced does not count toward `keep`. If the newest one could not save a database or a
+    volume, the last backup that did stays, and so does the last verified one that did.
     The last verified backup is deleted only after the newest one has passed a verification.
     Raises DeleteDeniedError if the credentials may not delete. With `is_dry_run` it only reads, and takes no lock.
     """
@@ -116,9 +117,9 @@ def prune(
         lock.delete_ended()
         # Plan under the lock. A backup that completed after the plan could rely on objects that it lists as unused.
         pruned, unused = _plan(repository, keep, also_keep, keep_alive)
-        verified = repository.marked("verified")
+        last_verified = max(repository.marked("verified").intersection([*pruned.kept, *pruned.removed]), default="")
         # `_plan` compares only sizes, so all the backups to keep may be damaged, and the verified one the last that restores.
-        if verified.isdisjoint(pruned.kept) and not verified.isdisjoint(pruned.removed):
+        if last_verified in pruned.removed:
             _verify_successor(repository, lock, pruned.kept[-1], progress)
         repository.sync("backups")  # a backup that was killed may not have synced the manifest that replaces the others
         # Mark before deleting, or after an interruption `Repository.lost` would report the deleted backups as lost.
@@ -183,15 +184,43 @@ def _plan(
     # A backup and its repair count once, or each repair would push an older backup out.
     counted = sorted(set(names) - repository.marked("replaced"))
     first_kept = counted[-keep] if len(counted) >= keep else ""
-    removed = [name for name in names if name < first_kept and name not in also_keep]
-    kept = sorted(set(names).difference(removed))
     sizes = repository.object_sizes()
+    losses = _manifest_to_keep(repository, names[-1], sizes).losses()
+    spared = set(also_keep)
+    # A replaced or unverified backup may be intact or not, so one that is more certain stays beside it.
+    for candidates in names, counted, repository.marked("verified").intersection(counted):
+        spared.update(_making_up_for(losses, _whole_manifests(repository, candidates, sizes, on_progress)))
+    removed = [name for name in names if name < first_kept and name not in spared]
+    kept = sorted(set(names).difference(removed))
     unused = dict(sizes)
     for name in kept:
         for piece in _manifest_to_keep(repository, name, sizes).pieces():
             unused.pop(piece.sha256, None)
         on_progress()
     return Pruned(kept, removed, sum(unused.values())), {object_path(sha256): size for sha256, size in unused.items()}
+
+
+def _making_up_for(losses: set[str], manifests: Iterator[Manifest]) -> Iterator[str]:
+    """Yield for each loss the name of the first backup that does not have it."""
+    while losses and (manifest := next(manifests, None)):
+        own = manifest.losses()
+        if NOTHING_SAVED not in own and losses - own:
+            yield manifest.name
+            losses = own if NOTHING_SAVED in losses else losses & own
+
+
+def _whole_manifests(
+    repository: Repository, names: Collection[str], sizes: dict[str, int], on_progress: Callable[[], None]
+) -> Iterator[Manifest]:
+    """Yield the manifests of the backups that have all their objects, the newest first."""
+    for name in sorted(names, reverse=True):
+        on_progress()
+        try:
+            yield _manifest_to_keep(repository, name, sizes)
+        except StoreError:
+            raise
+        except BackupError:
+            pass  # a damaged backup is not worth keeping
 
 
 def _manifest_to_keep(repository: Repository, name: str, sizes: dict[str, int]) -> Manifest:

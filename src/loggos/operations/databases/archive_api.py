@@ -15,6 +15,7 @@ from loggos.base.errors import InputError, LoggosError
 from loggos.fleet.api.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.buckets import archive_bucket
+from loggos.fleet.postgres.archive import is_recoverable, reaches
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.postgres.rules import version_change_problem
@@ -35,6 +36,8 @@ T = TypeVar("T")
 
 FAIL_OVER_S: Final = 40  # how long a flush waits for a primary
 ARCHIVING_S: Final = 60  # and then for the archiver, which pauses that long after failures
+GAP_PAUSE_S: Final = 10  # between the attempts while a base backup is awaited, for each may cost a WAL segment
+_GAP: Final = "its archive has a gap, which stops a recovery until the next base backup"
 _LATE: Final = f"its WAL was not archived within {ARCHIVING_S} s"
 _FLUSH: Final = f"""
 DO $$ DECLARE switched text := pg_walfile_name(pg_switch_wal()) || '.ready';
@@ -46,6 +49,14 @@ BEGIN
     RAISE '{_LATE}';
 END $$
 """
+
+
+class _GapError(ApiError):
+    """The archive lacks WAL after its newest base backup."""
+
+
+class _LateError(ApiError):
+    """The primary has commits that have not reached the archive."""
 
 
 class Named(Arguments, frozen=True):
@@ -78,7 +89,7 @@ class ArchiveApi:
         self._store = store
         self.routes: Routes = {
             "db.archive": Route(FleetRight.VIEW, Named, lambda _, named: self.status(named.name)),
-            "db.flush": Route(FleetRight.SUBMIT, Named, lambda _, named: self.flush(named.name)),
+            "db.flush": Route(FleetRight.SUBMIT, Named, lambda _, named: self._complete(named.name)),
             "db.plan_restore": Route(FleetRight.SUBMIT, Restoring, self._plan_restore),
             "db.delete_archive": Route(FleetRight.SUBMIT, Named, self._delete),
         }
@@ -109,25 +120,62 @@ class ArchiveApi:
         return msgspec.json.decode(data or b"{}", type=ArchiveStatus)
 
     async def flush(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
-        """Return once the archive has every commit that was acknowledged before the call. Raises ApiError."""
+        """Return once a recovery would have every commit that was acknowledged before the call. Raises ApiError."""
         self._spec(name)
         machine = self._agent.machine
         loop = self._agent.env.loop
         deadline_s = loop.time() + patience_s
         while True:
-            reason = "it has no primary"
+            failure, reason = ApiError, "it has no primary"
             running = [task for task in machine.tasks_of(name) if task.holds_room and task.port and machine.is_visible(task)]
             for task in running:
                 try:
                     server = await self._databases.server(task)
                     if await asyncio.to_thread(server.is_primary):
                         await asyncio.to_thread(server.sql, _FLUSH, ARCHIVING_S + 10, "postgres")
-                        return
+                        generation = await asyncio.to_thread(server.sql, "SHOW cluster_name", database="postgres")
+                        if await self._is_recoverable(name, int(generation)):
+                            return
+                        failure, reason = _GapError, _GAP
                 except (LoggosError, OSError) as error:
-                    reason = _LATE if _LATE in str(error) else str(error)
+                    failure, reason = (_LateError, _LATE) if _LATE in str(error) else (ApiError, str(error))  # psql's output
             if not running or loop.time() >= deadline_s:
-                raise ApiError(f"{reason}: see `loggos db show {name}`", 409)
-            await asyncio.sleep(1)
+                founded = await self._founded(name) if failure is ApiError else 0
+                if founded and not await self._is_recoverable(name, founded):
+                    failure, reason = _GapError, f"{reason}, and {_GAP}"
+                raise failure(f"{reason}: see `loggos db show {name}`", 409)
+            await asyncio.sleep(GAP_PAUSE_S if failure is _GapError else 1)
+
+    async def _complete(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
+        if self._agent.machine.workloads[self._spec(name).name].is_stopped:
+            await self._check_stopped(name)
+        else:
+            await self.flush(name, patience_s)
+
+    async def _founded(self, name: str) -> int:
+        from loggos.fleet.postgres.generations import Generation
+
+        return msgspec.json.decode(await self._published(name, "generation") or b"{}", type=Generation).founded
+
+    async def _check_stopped(self, name: str) -> None:
+        """Compare the archive with the primary's last LSN, which Patroni records in each loop and at shutdown."""
+        if not (generation := await self._founded(name)):
+            return
+        remedy = "apply its fleet file again"
+        if not self._has_volumes(name):
+            remedy = f"save what is left with `loggos db restore`, and then run `loggos db delete-archive {name}`"
+        if not await self._is_recoverable(name, generation):
+            raise _GapError(f"it is stopped, and its archive has a gap: {remedy}", 409)
+        lsn = msgspec.json.decode(await self._published(name, f"{generation}/status") or b"{}").get("optime", 0)
+        if not await self._with_files(lambda files: reaches(files.keys_below(archive_bucket(name), str(generation)), lsn)):
+            raise ApiError(f"it is stopped, and its last WAL was not archived: {remedy}", 409)
+
+    async def _is_recoverable(self, name: str, generation: int) -> bool:
+        """Check the archive itself, because a promoted standby knows nothing of the segments from before it was cloned."""
+        bucket = archive_bucket(name)
+        return await self._with_files(
+            lambda files: is_recoverable(files.keys_below(bucket, str(generation)), partial(files.read_object, bucket))
+        )
 
     async def _plan_restore(self, call: Call, asked: Restoring) -> RestorePlan:
         source = self._spec(asked.name)
@@ -143,9 +191,13 @@ class ArchiveApi:
         check_time(source.name, asked.time_ms, status, self._agent.env.clock.wall_ms())
         warning = ""
         try:
-            await self.flush(source.name, patience_s=0)
+            await self._complete(source.name, patience_s=0)
+        except _GapError:
+            if not asked.time_ms:
+                raise InputError(f"{source.name} cannot be restored whole, for {_GAP}: give an earlier --time") from None
+            warning = f"the copy may fail to reach that time of {source.name}, for {_GAP}"
         except ApiError as error:
-            if _LATE in str(error) and asked.time_ms > status.latest_ms:  # the missing commits exist, and may still arrive
+            if isinstance(error, _LateError) and asked.time_ms > status.latest_ms:  # the commits may still arrive
                 raise InputError(f"the archive of {source.name} does not reach that time yet, for {error}") from None
             if not 0 < asked.time_ms < status.latest_ms or status.waiting_segments:
                 warning = f"the copy may lack what {source.name} committed after about {utc_text(status.latest_ms)}: {error}"
@@ -181,7 +233,7 @@ class ArchiveApi:
 
     async def _with_files(self, work: Callable[[StoredArchives], T]) -> T:
         try:
-            return await self._store.in_thread(work)
+            return await self._store.in_thread(work, is_transfer=False)
         except (LoggosError, OSError) as error:
             raise ApiError(f"the archives in Loggos files are not available: {error}", 502) from None
 

@@ -113,13 +113,14 @@ class DatabaseStep:
     async def _with_url(self, name: str, prefix: str, launch: Launch, *, is_only: bool) -> Launch:
         credentials = await self.credentials(name)
         address = launch.environment[f"{prefix}_ADDRESS"]
-        url = f"postgresql://{names.OWNER}:{credentials.password(names.OWNER)}@{address}/{names.DATABASE}"
+        password = credentials.password(names.OWNER)
+        authority = Layout(Path(self._agent.section.directory)).secrets(launch.task) / names.authority_file(name)
+        url = f"postgresql://{names.OWNER}:{password}@{address}/{names.DATABASE}"
         if self._keys():
-            path = Layout(Path(self._agent.section.directory)).secrets(launch.task) / names.authority_file(name)
-            url += f"?sslmode=verify-full&sslrootcert={quote(str(path))}"
-            launch = replace(launch, files={**launch.files, path.name: credentials.authority().encode()})
-        variables = {f"{prefix}_URL": url} | ({"DATABASE_URL": url} if is_only else {})
-        return replace(launch, environment={**variables, **launch.environment})
+            url += f"?sslmode=verify-full&sslrootcert={quote(str(authority))}"
+        variables = names.login_variables(prefix, url, password, str(authority), is_only=is_only)
+        files = {**launch.files, authority.name: credentials.authority().encode()}
+        return replace(launch, environment={**variables, **launch.environment}, files=files)
 
 
 def _with_clients(launch: Launch, version: int) -> Launch:

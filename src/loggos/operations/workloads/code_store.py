@@ -148,6 +148,20 @@ class StoredArchives:
         """Return whether a bucket exists."""
         return self._reader.look(f"/{name}") is not None
 
+    def keys_below(self, bucket: str, folder: str) -> list[str]:
+        """Return the keys of a bucket's objects in a folder and its subfolders."""
+        keys = []
+        for path, status in self._reader.listing(f"/{bucket}/{folder}"):
+            key = path.removeprefix(f"/{bucket}/")
+            keys += self.keys_below(bucket, key) if status["type"] == "DIRECTORY" else [key]
+        return keys
+
+    def read_object(self, bucket: str, key: str) -> bytes:
+        """Return the content of a small object."""
+        path = f"/{bucket}/{key}"
+        status = self._reader.versioned_status(path)
+        return b"".join(self._reader.read(path, status, 0, status["length"]))
+
     def delete_bucket(self, name: str) -> None:
         """Delete a bucket with all of its objects."""
         self._writer.delete(f"/{name}", recursive=True)
@@ -247,10 +261,10 @@ class CodeStore:
         del self._fetching[sha256]
         done.exception()  # Every caller may have been cancelled, and an error that none retrieves would be logged as a bug.
 
-    def in_thread(self, work: Callable[[StoredArchives], T]) -> asyncio.Future[T]:
-        """Run blocking work on the archives in Loggos files."""
+    def in_thread(self, work: Callable[[StoredArchives], T], *, is_transfer: bool = True) -> asyncio.Future[T]:
+        """Run blocking work on the archives in Loggos files. Only transfers wait for other transfers."""
         addresses = self._agent.client_addresses()
-        return self._agent.env.loop.run_in_executor(self._threads, lambda: work(self._open(addresses)))
+        return self._agent.env.loop.run_in_executor(self._threads if is_transfer else None, lambda: work(self._open(addresses)))
 
     def _open(self, addresses: Collection[str]) -> StoredArchives:
         from loggos.client.files.failover import NodeSelector
