@@ -10,7 +10,7 @@ from loggos.base.limits import HEARTBEAT_MS
 from loggos.consensus.engine import Engine
 from loggos.consensus.paxos.messages import CODEC, Accept, Heartbeat, HeartbeatReply
 from loggos.consensus.raft import messages as raft
-from loggos.consensus.types import Message
+from loggos.consensus.types import Message, Outgoing
 from tests.consensus.harness import Node, World
 
 
@@ -88,6 +88,19 @@ def test_its_own_word_holds_from_the_next_heartbeat_on_either_way(engine_type: t
     assert world.propose(leader, b"y")
     world.flush()
     assert idle.state == [b"x", b"y"]
+
+
+def test_a_queued_reply_reports_a_client_that_has_begun_to_wait(engine_type: type[Engine]) -> None:
+    world, leader, idle, _ = with_an_idle_follower(engine_type)
+    idle.sent.clear()
+    world.run(2 * HEARTBEAT_MS)
+    replies = [Outgoing(to, message) for to, message in idle.sent if hasattr(message, "has_waiters")]
+    assert replies and not any(message.has_waiters for _, message in replies)
+    idle.engine.messages += replies
+    idle.engine.set_has_waiters(True)
+    idle.pump()
+    world.flush()
+    assert leader.engine.lead.peers[idle.node].has_waiters
 
 
 def test_a_barrier_of_an_unattended_follower_does_not_wait_for_a_heartbeat(engine_type: type[Engine]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from loggos.base.limits import HEARTBEAT_MS
 from loggos.consensus.engine import Engine
 from loggos.consensus.types import EntryKind, Role
 from tests.consensus.harness import World, roles
@@ -15,6 +16,17 @@ def test_elects_one_leader_and_replicates(engine_type: type[Engine]) -> None:
         assert world.propose(leader, b"%d" % number)
         world.flush()
     assert all(node.state == [b"%d" % number for number in range(20)] for node in world.nodes.values())
+
+
+def test_an_engine_may_sleep_only_while_it_has_a_leader_and_no_work(engine_type: type[Engine]) -> None:
+    world = World(engine=engine_type)
+    assert not any(node.engine.idle_ms() for node in world.nodes.values())
+    leader = world.elect()
+    world.run(2 * HEARTBEAT_MS)
+    assert 0 < leader.engine.idle_ms() <= HEARTBEAT_MS
+    assert all(node.engine.idle_ms() > HEARTBEAT_MS for node in world.nodes.values() if node is not leader)
+    assert world.propose(leader, b"x")
+    assert leader.engine.idle_ms() == 0
 
 
 def test_a_cluster_of_one(engine_type: type[Engine]) -> None:

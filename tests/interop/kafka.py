@@ -60,7 +60,7 @@ def prepare(folder: Path, settings: Mapping[str, str]) -> str:
     configuration, said = folder / "server.properties", folder / "output.log"
     configuration.write_text("".join(f"{name}={value}\n" for name, value in {**plain, **settings}.items()))
     cluster = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-    format_storage = java("kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(configuration))
+    format_storage = java("kafka.tools.StorageTool", "format", f"--cluster-id={cluster}", "-c", str(configuration))
     with said.open("wb") as log:
         subprocess.run(format_storage, stdout=log, stderr=log, check=True)
     return f"{HOST}:{port}"

@@ -175,6 +175,7 @@ def back_up_wipe_and_restore(operator):
     assert (operator.join(2, first), operator.join(4, second)) == (2, 3)
     operator.wait_until_healthy(3)
     operator.load("reconnect")
+    operator.wait_for_writes("three machines are restored")  # a write in flight may be on a client that knows only the first
     operator.machines[1].erase()  # so that only the copies of the restored data can be read
     operator.wait_for_writes("the restored machine is down")
     operator.check_nothing_is_missing()

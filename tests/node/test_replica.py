@@ -336,3 +336,25 @@ def test_a_cluster_of_real_nodes_comes_back_with_everything(tmp_path: Path) -> N
         await until(lambda: all(node.ledger.totals == {"a": 100, "b": 1} for node in cluster.nodes.values()))
 
     on_host(scenario, tmp_path)
+
+
+@pytest.mark.parametrize("stops", [False, True])
+def test_a_stop_aborts_the_snapshot_in_progress(stops: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        cluster.start()
+        leader = await cluster.until_led()
+        replica = leader.replica
+        await cluster.propose(leader.number, b"w=1")
+        await until(lambda: leader.ledger.totals)
+
+        def begin() -> list[asyncio.Task[None]]:
+            making = replica.snapshots.creator.begin()
+            if stops:
+                replica.stop()
+            return [making]
+
+        (making,) = await cluster.site.on(leader.number, begin)
+        await until(making.done)
+        assert replica.metrics.counters.get("snapshots_made", 0) == (not stops)
+
+    in_simulation(scenario)

@@ -557,3 +557,22 @@ def test_a_node_says_which_peers_are_connected_and_hang() -> None:
         await writes(cluster)
 
     in_simulation(scenario)
+
+
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_a_torn_tail_is_logged_and_counted(is_torn: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        cluster.start()
+        await writes(cluster)
+        await cluster.stop(1)
+        if is_torn:
+            segments = host_of(cluster, 1).device.directory("journal").entries.values()
+            segment = next(each for each in segments if b"w=1" in each.data)
+            segment.data[-3:] = b"cut"
+        cluster.start(1)
+        await all_vote(cluster)
+        await writes(cluster)
+        node = cluster.nodes[1]
+        assert len(node.logged("torn tail cut")) == node.replica.metrics.counters.get("torn_tails_cut", 0) == is_torn
+
+    in_simulation(scenario)

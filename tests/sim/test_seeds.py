@@ -6,12 +6,14 @@ One item is a chunk of seeds, run over all cores. `loggos sim --seeds 0..299` is
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from loggos.sim.scenarios.explorer import SeedResult
 from loggos.sim.scenarios.process_runner import SeedTask
 from loggos.sim.scenarios.report import Totals
-from loggos.sim.scenarios.scenario import DEFAULT_ROTATION
+from loggos.sim.scenarios.scenario import DEFAULT_ROTATION, SCENARIOS
 from tests.sim.seeds import complaints, explored
 
 SEEDS = 60
@@ -36,7 +38,6 @@ FAULTS = (
     "clock drift",
     "bit rot",
     "lost write",
-    "misdirected write",
     "EIO on sync",
     "EIO on write",
     "ENOSPC",
@@ -93,3 +94,11 @@ def test_seeds_did_real_work_and_reached_rare_paths(sample: Sample) -> None:
     assert [kind for kind in FAULTS if kind not in totals.faults] == []
     assert totals.acknowledged > 10 * totals.unknown, "most operations are answered even under chaos"
     assert len(dict.fromkeys(finding.report.digest for finding in findings if finding.report)) == SEEDS, "seeds differ"
+
+
+def test_misdirected_writes_are_injected_and_survived() -> None:
+    """The fault is too rare for sixty default seeds to be sure of it."""
+    scenario = replace(SCENARIOS["damage"], weights={"misdirect": 1})
+    findings = explored([SeedTask(seed, scenario) for seed in range(2)], once=True)
+    assert complaints(findings) == []
+    assert any("misdirected write" in finding.report.faults for finding in findings)

@@ -157,6 +157,9 @@ class MissingAndHealthy(SmallFiles):
 class DeletesWhatItHasNotHeardOf(SmallFiles):
     RULES = ("replica",)
 
+    class SERVICE(SmallService):
+        PIN_LIMIT_S = 0  # as on a full disk; the query for pins would protect such a block too
+
     class KEEPER(BlockReconciler):
         def is_garbage(self, block_id):
             return block_id not in self._blocks or super().is_garbage(block_id)

@@ -10,8 +10,10 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Outcome
 from loggos.node.registrations.state_machine import (
     Address,
+    CancelDrain,
     ChangeNodes,
     ChangeState,
+    Drain,
     Fence,
     FenceReason,
     Location,
@@ -21,6 +23,7 @@ from loggos.node.registrations.state_machine import (
     RegistrationState,
     ReleaseRestartTurn,
     SetMaintenance,
+    StartDrain,
     TakeRestartTurn,
 )
 from tests.base.machine_suite import CHECKS, Check, Driver
@@ -39,6 +42,8 @@ def commands() -> st.SearchStrategy[bytes]:
         st.builds(ChangeState, nodes, kinds, epochs, st.sampled_from(RegistrationState), addresses),
         st.builds(Fence, nodes, kinds, epochs, st.sampled_from(FenceReason)),
         st.builds(SetMaintenance, nodes, st.booleans()),
+        st.builds(StartDrain, st.builds(Drain, nodes)),
+        st.builds(CancelDrain, nodes),
         st.builds(TakeRestartTurn, nodes, st.integers(1, 9)),
         st.builds(ReleaseRestartTurn, nodes),
     )
@@ -52,6 +57,13 @@ def test_tables(check: Check) -> None:
 
 def apply(machine, command, cluster_ms=0, level=6):
     return machine.apply(Index(1), Stamps(0, cluster_ms, level), command.encoded(), True)
+
+
+def test_a_drain_can_be_cancelled_and_started_again() -> None:
+    machine = MembersStateMachine()
+    for command, drain in [(StartDrain(Drain(2)), Drain(2)), (CancelDrain(2), None)] * 2:
+        apply(machine, command)
+        assert machine.drain_of(2) == drain
 
 
 def test_one_node_has_the_turn_to_restart_until_it_is_released_or_expires() -> None:

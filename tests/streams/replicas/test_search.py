@@ -41,6 +41,7 @@ def test_the_same_where_memory_does() -> None:
 
 
 @pytest.mark.full
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     ("left", "states_least"), [(BARE, 40_000), (TWICE, 110_000), (FULL_AND_CRASHED, 300_000), (TWO_CHANGES, 500_000)]
 )
