@@ -104,10 +104,7 @@ def main() -> int:
         run([sys.executable, "-m", "loggos", "fleet", "apply", "--timeout", "300", home], env=environment)
         with FleetClient(hosts, load_profile(cluster.profile)) as api:
             result.tables.append(_measure(api, given.share, given.repeats))
-    report.write(result)
-    if given.record:
-        report.record(result, given.record, [*parser.prog.split(), *report.without_options(sys.argv[1:], report.PATH_OPTIONS)])
-    return result.exit_code
+    return report.conclude(result, given.record, parser.prog)
 
 
 if __name__ == "__main__":

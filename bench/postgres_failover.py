@@ -53,10 +53,7 @@ def main() -> int:
         if median(unplanned) > FLOOR_S:
             result.problems.append(f"the median pause is above {FLOOR_S} s")
     result.tables.append(report.Table("Pause in writes", ("event", "rounds", "median", "range", "target"), rows))
-    report.write(result)
-    if given.record:
-        report.record(result, given.record, [*parser.prog.split(), *report.without_options(sys.argv[1:], report.PATH_OPTIONS)])
-    return result.exit_code
+    return report.conclude(result, given.record, parser.prog)
 
 
 if __name__ == "__main__":

@@ -70,10 +70,7 @@ def main() -> int:
                 result.tables.append(SECTIONS[name](home.absolute(), options))
             except (ClusterError, OSError, EOFError) as error:
                 result.problems.append(f"{name}: {error!r}")
-    report.write(result)
-    if given.record:
-        report.record(result, given.record, [*parser.prog.split(), *report.without_options(sys.argv[1:], report.PATH_OPTIONS)])
-    return result.exit_code
+    return report.conclude(result, given.record, parser.prog)
 
 
 if __name__ == "__main__":

@@ -137,6 +137,14 @@ def record(report: Report, path: Path, command: Sequence[str], today: date | Non
     path.write_text("\n\n".join(part.strip() for part in parts if part.strip()) + "\n", encoding="utf-8")
 
 
+def conclude(report: Report, path: Path | None, program: str) -> int:
+    """Print a script's report, record it under the script's command line if there is a `path`, and return the exit code."""
+    write(report)
+    if path:
+        record(report, path, [*program.split(), *without_options(sys.argv[1:], PATH_OPTIONS)])
+    return report.exit_code
+
+
 def command_of(section: str) -> list[str]:
     """Return the words of the benchmark command that a section of the results file quotes in backticks, or an empty list."""
     found = re.search(r"^`([^`]+)`$", section, flags=re.MULTILINE)
