@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, cast
 
 from loggos.base.errors import ClientError, FrameError, InternalError
 from loggos.base.interfaces import Buffer, Environment
+from loggos.base.lingering import linger
 from loggos.files.context import resolve_future
 from loggos.files.limits import HTTP_CHUNKS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PARSE_CACHE_SIZE, HTTP_READ_AHEAD_BYTES
 
@@ -353,6 +354,7 @@ class HttpConnection(asyncio.Protocol):
             with suppress(ClientDisconnected):
                 reply = self._reject(str(error))
                 self.write([_head(reply, closes=True), *reply.body])
+                await self._discard_input()
         except ClientDisconnected:
             pass
         except ClientError:
@@ -366,6 +368,18 @@ class HttpConnection(asyncio.Protocol):
         self.transport.close()
         if self._on_end is not None:
             self._on_end(self)
+
+    async def _discard_input(self) -> None:
+        """After the last response, read until the client closes, which raises ClientDisconnected, or the server stops."""
+        self.is_idle = True
+        deadline = linger(self.transport)
+        try:
+            while not self._is_last_request:
+                while self.read_some(HTTP_READ_AHEAD_BYTES):
+                    pass
+                await self.wait_for_data()
+        finally:
+            deadline.cancel()
 
     async def _exchange(self) -> bool:
         """Serve one request, and return whether the connection stays open.
@@ -384,7 +398,9 @@ class HttpConnection(asyncio.Protocol):
         if request.awaits_continue and request.has_ended:
             self.write([_CONTINUE])  # Without it, botocore misreads the next response on this connection.
         await self._send(request, reply, request.closes or withholds_body or self._is_last_request)
-        if not request.has_ended and not withholds_body:
+        if withholds_body:
+            await self._discard_input()  # The client need not wait for 100 Continue (RFC 9110, section 10.1.1).
+        elif not request.has_ended:
             await request.skip()
         return not (request.closes or withholds_body or self._is_last_request)
 

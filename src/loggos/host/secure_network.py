@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from loggos.base.interfaces import Network, ProtocolFactory, Server
+from loggos.base.lingering import linger
 from loggos.host.tls import TlsConnection
 from loggos.security.tls_contexts import ContextSet
 
@@ -111,14 +112,21 @@ class _Accepted(TlsConnection):
                 contexts = self._network.contexts()
                 self.start_tls(contexts.for_nodes if self._is_node else contexts.for_clients, is_server=True)
             elif self._network.is_enforced():
-                self._log_refusal("it does not use TLS")
-                self.socket.write(_USE_HTTPS if data.startswith(_HTTP_METHODS) else _FATAL_ALERT)
-                self.socket.close()
+                self._refuse_plain(data)
                 return
             else:
                 self._end_wait()
                 self._network.plain[self] = None
         super().receive_in_steps(data)
+
+    def _refuse_plain(self, data: bytes) -> None:
+        self._log_refusal("it does not use TLS")
+        is_http = data.startswith(_HTTP_METHODS)
+        self.refuse(_USE_HTTPS if is_http else _FATAL_ALERT)
+        if is_http and not self._is_node:
+            self._deadline = linger(self.socket)
+        else:
+            self.socket.close()
 
     def handshake_needed(self) -> None:
         if not self._is_queued:

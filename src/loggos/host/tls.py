@@ -47,6 +47,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._is_paused = False
         self._eof_is_pending = False  # the peer has finished sending, but the application has paused
         self._has_ended = False  # the peer has finished sending, and the application knows
+        self._is_refused = False
 
     def attach(self) -> None:
         """Call `connection_made` on the application's asyncio protocol, with this connection as its transport."""
@@ -60,6 +61,11 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         is_buffered = isinstance(self.application, asyncio.BufferedProtocol)
         self._deliver = self._decrypt_into_buffer if is_buffered else self._decrypt_to_bytes
         self.is_handshaking = True
+
+    def refuse(self, response: bytes) -> None:
+        """Send a response in place of `start_tls`. Nothing passes between the peer and the application afterwards."""
+        self._is_refused = self._has_ended = True
+        self.socket.write(response)
 
     # --- the handshake ----------------------------------------------------------------------------------------------------------
 
@@ -152,7 +158,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         # cost no handshake, because in a storm of connections many give up together.
         if self._has_sent_hello:
             self.advance_handshake()
-        if self.is_handshaking or not self.is_attached:
+        if self.is_handshaking or self._is_refused or not self.is_attached:
             return False
         if self._is_paused:  # the application has not seen all input yet
             self._eof_is_pending = True
@@ -308,7 +314,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.socket.write(self._outgoing.read())
 
     def writelines(self, buffers: Iterable[Buffer]) -> None:
-        if self.socket.is_closing():
+        if self._is_refused or self.socket.is_closing():
             return
         if self.tls is None:
             self.socket.writelines(buffers)

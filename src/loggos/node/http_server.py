@@ -16,6 +16,7 @@ import h11
 
 from loggos.base.interfaces import Network, Server, Spawner
 from loggos.base.limits import ADMIN_CONNECTIONS_MAX, ADMIN_DEADLINE_MS
+from loggos.base.lingering import linger
 from loggos.base.stopping import HTTP_REQUESTS_S, wait_until
 from loggos.node.origin_check import OriginCheck
 from loggos.protocols.port_query import format_answer, is_port_query
@@ -83,6 +84,7 @@ class _Connection(asyncio.Protocol):
         self._body = bytearray()
         self._is_answering = False
         self._is_admitted = False
+        self._is_invalid = False  # the request is refused before its end
         self._known_credentials: str | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -91,8 +93,9 @@ class _Connection(asyncio.Protocol):
         self._await_request()
 
     def close_if_idle(self) -> None:
-        if self._request is None and not self._http.trailing_data[0]:
-            self._close(b"")
+        assert self._transport is not None
+        if self._is_invalid or (self._request is None and not self._http.trailing_data[0]):
+            self._transport.close()
 
     def _await_request(self) -> None:
         assert self._transport is not None
@@ -118,6 +121,7 @@ class _Connection(asyncio.Protocol):
             while not self._is_answering and (event := self._http.next_event()) not in (h11.NEED_DATA, h11.PAUSED):
                 self._on_event(event)
         except h11.RemoteProtocolError as error:
+            self._is_invalid = True
             self._refuse(error.error_status_hint or 400, str(error))
             error.__traceback__ = None  # one of h11's frames refers to the error, which makes a reference cycle
 
@@ -229,7 +233,12 @@ class _Connection(asyncio.Protocol):
         self._is_answering = True
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
-            self._transport.close()
+            if self._is_invalid and not self._server.is_stopping:
+                assert self._deadline is not None
+                self._deadline.cancel()
+                self._deadline = linger(self._transport)
+            else:
+                self._transport.close()
 
 
 class HttpServer:
