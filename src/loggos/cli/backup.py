@@ -86,7 +86,7 @@ def _summary(manifest: Manifest) -> dict[str, Any]:
         "partitions": len(manifest.partitions),
         "blocks": len(manifest.blocks),
         "bytes": manifest.size,
-        "warnings": manifest.warnings,
+        "warnings": list(manifest.unsaved.values()),
     }
 
 
@@ -114,7 +114,7 @@ def create(
         session = BackupSession(admin.client())
         _unwind_on_stop_signals()
         manifest, read_bytes, stored_bytes = take_backup(session, repository, progress, is_full=full)
-    for warning in session.warnings:
+    for warning in session.unsaved.values():
         warn(warning)
     if repository.has_passphrase and manifest.is_secured and not manifest.sealing_keys:
         warn(
@@ -126,9 +126,9 @@ def create(
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))
     else:
         sizes = f"{format_size(manifest.size)}, of which {format_size(stored_bytes)} had to be stored"
-        outcome = "is stored, but incomplete" if session.warnings else "is complete"
+        outcome = "is stored, but incomplete" if manifest.unsaved else "is complete"
         print(f"Backup {manifest.name} {outcome}: {sizes}.{' It is encrypted.' * repository.has_passphrase}")
-    if session.warnings:
+    if manifest.unsaved:
         raise typer.Exit(ExitCode.FAILED)
 
 

@@ -42,7 +42,7 @@ class RestoreSource:
         keys = saved_keys(self.saved_secrets) if self.saved_secrets is not None else []
         repository = open_repository(self.url, self.passphrase_file)
         manifest = repository.manifest(self.backup)
-        for warning in manifest.warnings:
+        for warning in manifest.unsaved.values():
             warn(f"{warning}. To restore an earlier backup, see `loggos backup ls`, and name it with --backup")
         return Restore(repository, manifest, progress, saved_keys=keys, is_rehearsal=self.is_rehearsal)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import time
 import tracemalloc
+from itertools import product
 from typing import ClassVar
 
 import fsspec
@@ -25,7 +26,7 @@ from loggos.node.disaster_recovery import read_state
 from loggos.node.membership.saved_members import MemberRecord
 from loggos.node.membership.saved_members_store import record_store
 from loggos.node.startup import check_data_directory
-from loggos.operations.backup.manifest import NOTHING_SAVED, BatchPiece, BlockEntry, Manifest, PartitionEntry
+from loggos.operations.backup.manifest import BatchPiece, BlockEntry, Manifest, PartitionEntry
 from loggos.operations.backup.messages import CHUNK_LENGTH, BackupError
 from loggos.operations.backup.repository import Repository, object_path
 from loggos.operations.backup.repository_lock import LOCK_REFRESH_S, LOCK_STALE_S, RepositoryLock
@@ -59,9 +60,10 @@ def store(repository, data):
     return piece
 
 
-def add_backup(repository, name, *contents, state=(), partitions=(), warnings=()):
+def add_backup(repository, name, *contents, state=(), partitions=(), unsaved=()):
     blocks = [BlockEntry(number, [store(repository, data)]) for number, data in enumerate(contents)]
-    manifest = Manifest(name, "orders", "1.0", 1, 1_000, False, list(state), list(partitions), blocks, warnings=list(warnings))
+    warnings = dict.fromkeys(unsaved, f"a warning of {name}")
+    manifest = Manifest(name, "orders", "1.0", 1, 1_000, False, list(state), list(partitions), blocks, unsaved=warnings)
     repository.write_manifest(manifest)
     return manifest
 
@@ -121,8 +123,7 @@ def test_prune_spares_the_last_backup_that_saved_each_workload(repository, backu
     for day, word in enumerate(backups.split(), 1):
         unsaved, _, state = word.partition("/")
         name = f"2026010{day}T000000.000Z-00000000"
-        warnings = [f"{NOTHING_SAVED if each == '*' else each}: cause {day}" for each in unsaved.strip("-")]
-        (piece,) = add_backup(repository, name, name.encode(), warnings=warnings).pieces()
+        (piece,) = add_backup(repository, name, name.encode(), unsaved=unsaved.strip("-")).pieces()
         if state == "missing":
             repository.remove(object_path(piece.sha256))
         elif state:
@@ -131,15 +132,30 @@ def test_prune_spares_the_last_backup_that_saved_each_workload(repository, backu
     assert prune(repository, 1).kept == [names[at] for at in kept]
 
 
+def test_after_any_three_backups_each_workload_keeps_its_last_copy_and_its_last_verified_one(tmp_path):
+    for number, history in enumerate(product(product(("", "a", "b", "*"), (False, True)), repeat=3)):
+        repository = Repository(str(tmp_path / str(number)))
+        for name, (unsaved, is_verified) in zip(NAMES, history, strict=True):
+            add_backup(repository, name, unsaved=unsaved)
+            if is_verified:
+                repository.mark("verified", name)
+        verified = repository.marked("verified")
+        kept = prune(repository, 2, is_dry_run=True).kept
+        if verified and max(verified) not in kept:
+            verified.add(NAMES[-1])  # the prune verifies it first
+        for workload in "ab":
+            copies = {name for name, (unsaved, _) in zip(NAMES, history, strict=True) if unsaved not in (workload, "*")}
+            assert all(max(names) in kept for names in (copies, copies & verified) if names), history
+
+
 def test_a_spared_backup_does_not_replace_the_last_verified_one(repository):
     add_backup(repository, NAMES[0], b"spared")
-    add_backup(repository, NAMES[1], b"intact", warnings=["a: stopped"])
-    (piece,) = add_backup(repository, NAMES[2], b"changed", warnings=["a: stopped"]).pieces()
+    add_backup(repository, NAMES[1], b"intact", unsaved=["a"])
+    (piece,) = add_backup(repository, NAMES[2], b"changed", unsaved=["a"]).pieces()
     repository.write(object_path(piece.sha256), b"chanced")
     for name in NAMES[:2]:
         repository.mark("verified", name)
-    with pytest.raises(BackupError, match="the last verified backup stays"):
-        prune(repository, 1)
+    prune(repository, 1)
     assert repository.names() == NAMES
 
 

@@ -84,11 +84,11 @@ async def identify(call: AdminCall, arguments: Arguments) -> int:
     return call.node.config.id
 
 
-async def prepare_fleet(call: AdminCall, arguments: Arguments) -> list[str]:
+async def prepare_fleet(call: AdminCall, arguments: Arguments) -> dict[str, str]:
     """Bring the fleet's data into Loggos files before a backup begins, and return warnings about what the backup will lack."""
     _refuse_rehearsal(call)
     replica = call.node.member.replica
-    return await prepare(call.node.config, replica.registry) if replica is not None else []
+    return await prepare(call.node.config, replica.registry) if replica is not None else {}
 
 
 async def begin(call: AdminCall, arguments: Location) -> Begun:

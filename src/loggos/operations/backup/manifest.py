@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 FORMAT: Final = 1
 ENCRYPTED_FORMAT: Final = 2
-NOTHING_SAVED: Final = "the backup may lack the latest data of databases and volumes"  # a loss that includes all others
+ALL_WORKLOADS: Final = "*"  # in `Manifest.unsaved`
 Sha256 = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 
 
@@ -87,11 +87,7 @@ class Manifest(msgspec.Struct, frozen=True):
     is_enforced: bool = False
     consensus: str = PAXOS  # only the default for a restore: the contents suit either engine
     sealing_keys: list[bytes] = []  # of the fleet's secrets; only in an encrypted backup
-    warnings: list[str] = []  # "LOSS: CAUSE" for each workload whose database or volumes could not be saved
-
-    def losses(self) -> set[str]:
-        """Return the warnings without their causes. A workload's loss has the same text in every backup."""
-        return {warning.partition(": ")[0] for warning in self.warnings}
+    unsaved: dict[str, str] = {}  # a warning for each workload whose database or volumes could not be saved, by its name
 
     def pieces(self) -> Iterator[Piece]:
         """Yield a reference (SHA-256 and size) to each stored piece of the backup's metadata snapshot, partitions and blocks."""

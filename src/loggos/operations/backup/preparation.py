@@ -39,10 +39,11 @@ def preparations(registry: StateMachineRegistry) -> list[Preparation]:
     return copies + [Preparation("db.flush", spec.name, FLUSH_S, f"{loss} {spec.name}") for spec in specs if spec.postgres]
 
 
-async def prepare(config: NodeConfig, registry: StateMachineRegistry) -> list[str]:
-    """Carry out all steps, and return a warning for each that failed."""
-    warnings = await asyncio.gather(*(asyncio.to_thread(_call, config, step) for step in preparations(registry)))
-    return list(filter(None, warnings))
+async def prepare(config: NodeConfig, registry: StateMachineRegistry) -> dict[str, str]:
+    """Carry out all steps, and return a warning for each that failed, by the name of its workload."""
+    steps = preparations(registry)
+    warnings = await asyncio.gather(*(asyncio.to_thread(_call, config, step) for step in steps))
+    return {step.name: warning for step, warning in zip(steps, warnings, strict=True) if warning}
 
 
 def _call(config: NodeConfig, step: Preparation) -> str:

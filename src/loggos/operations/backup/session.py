@@ -15,7 +15,7 @@ import msgspec
 from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
-from loggos.operations.backup.manifest import NOTHING_SAVED
+from loggos.operations.backup.manifest import ALL_WORKLOADS
 from loggos.operations.backup.messages import AnyDataRequest, BackupError, Begun, ReadCuts
 from loggos.operations.backup.state_machine import LEASE_MS
 from loggos.streams.backup import PartitionCut
@@ -56,7 +56,7 @@ class BackupSession:
         self._nodes: dict[int, AdminClient] = {}
         self._failures: Counter[int] = Counter()
         self._renewed_s = 0.0
-        self.warnings: list[str] = []  # about what the backup lacks
+        self.unsaved: dict[str, str] = {}  # as in the manifest
 
     def connect(self) -> None:
         """Ask each configured admin API address for its node's id, so that the backup reads from that node at that address.
@@ -75,13 +75,14 @@ class BackupSession:
         self._api = self._api.at(list(self._given.values()))
 
     def prepare(self) -> None:
-        """Have the fleet's data brought into Loggos files (preparation.py), and set `warnings`."""
+        """Have the fleet's data brought into Loggos files (preparation.py), and set `unsaved`."""
         call = partial(self._api.call, "backup/prepare", timeout_s=PREPARE_S)
         try:
-            self.warnings = retry(call, (ConnectError, OutcomeUnknown), PREPARE_RETRY_S, 1)
+            self.unsaved = retry(call, (ConnectError, OutcomeUnknown), PREPARE_RETRY_S, 1)
         except (AdminError, ConnectError, OutcomeUnknown) as error:
             is_older_node = isinstance(error, AdminError) and error.status == 404  # whose cluster can have no volumes
-            self.warnings = [] if is_older_node else [f"{NOTHING_SAVED}: {error}"]
+            warning = f"the backup may lack the latest data of databases and volumes: {error}"
+            self.unsaved = {} if is_older_node else {ALL_WORKLOADS: warning}
 
     def begin(self, location: str, after: str) -> None:
         """Begin a backup to `location`, and ask each partition's leader which offsets to copy.

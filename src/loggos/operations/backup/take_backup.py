@@ -159,7 +159,7 @@ class _BackupWriter:
             partitions=partitions,
             blocks=copied,
             sealing_keys=keys,
-            warnings=self._session.warnings,
+            unsaved=self._session.unsaved,
         )
 
     def _check_same_cluster(self) -> None:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from loggos.base.errors import ConfigError
-from loggos.operations.backup.manifest import NOTHING_SAVED, Manifest, Piece
+from loggos.operations.backup.manifest import ALL_WORKLOADS, Manifest, Piece
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository, object_path
 from loggos.operations.backup.repository_lock import RepositoryLock
@@ -97,8 +97,8 @@ def prune(
     """Delete all backups except the newest `keep` and those named in `also_keep`, and all data that these do not need.
 
     Raises BackupError, before anything is deleted, while a backup is running or if a backup to keep lacks some of its data.
-    A backup that a repair has replaced does not count toward `keep`. If the newest one could not save a database or a
-    volume, the last backup that did stays, and so does the last verified one that did.
+    A backup that a repair has replaced does not count toward `keep`. For each database and volume, the last backup that has
+    saved it stays, and so does the last verified one that has.
     The last verified backup is deleted only after the newest one has passed a verification.
     Raises DeleteDeniedError if the credentials may not delete. With `is_dry_run` it only reads, and takes no lock.
     """
@@ -185,11 +185,13 @@ def _plan(
     counted = sorted(set(names) - repository.marked("replaced"))
     first_kept = counted[-keep] if len(counted) >= keep else ""
     sizes = repository.object_sizes()
-    losses = _manifest_to_keep(repository, names[-1], sizes).losses()
     spared = set(also_keep)
     # A replaced or unverified backup may be intact or not, so one that is more certain stays beside it.
-    for candidates in names, counted, repository.marked("verified").intersection(counted):
-        spared.update(_making_up_for(losses, _whole_manifests(repository, candidates, sizes, on_progress)))
+    verified = repository.marked("verified").intersection(counted)
+    for candidates in verified, counted, names:
+        spared.update(_last_copies(_whole_manifests(repository, candidates, sizes, on_progress)))
+    if verified and max(verified) not in also_keep and not _manifest_to_keep(repository, names[-1], sizes).unsaved:
+        spared.discard(max(verified))  # the newest backup can take its role
     removed = [name for name in names if name < first_kept and name not in spared]
     kept = sorted(set(names).difference(removed))
     unused = dict(sizes)
@@ -200,13 +202,14 @@ def _plan(
     return Pruned(kept, removed, sum(unused.values())), {object_path(sha256): size for sha256, size in unused.items()}
 
 
-def _making_up_for(losses: set[str], manifests: Iterator[Manifest]) -> Iterator[str]:
-    """Yield for each loss the name of the first backup that does not have it."""
-    while losses and (manifest := next(manifests, None)):
-        own = manifest.losses()
-        if NOTHING_SAVED not in own and losses - own:
+def _last_copies(manifests: Iterator[Manifest]) -> Iterator[str]:
+    """Yield for each workload the name of the newest backup that has saved it. `manifests` has the newest first."""
+    workloads = {ALL_WORKLOADS}
+    while workloads and (manifest := next(manifests, None)):
+        unsaved = set(manifest.unsaved)
+        if ALL_WORKLOADS not in unsaved and workloads - unsaved:
             yield manifest.name
-            losses = own if NOTHING_SAVED in losses else losses & own
+            workloads = unsaved if ALL_WORKLOADS in workloads else workloads & unsaved
 
 
 def _whole_manifests(
