@@ -43,3 +43,11 @@ def test_a_refused_client_may_read_to_the_end_or_reset_its_connection(secured):
                 with connection.makefile("rb") as response:
                     assert response.read().endswith(b"use https://\n")
     assert secured.log().count("Traceback") == logged
+
+
+def test_a_refusal_over_tls_ends_with_close_notify(secured):
+    with closing(open_connection(secured.admin.consoles[0], secured.admin.ssl_context(), DEADLINE_S)) as connection:
+        connection.sock.suppress_ragged_eofs = False
+        connection.sock.sendall(b"GET / HTTP/1.1\r\nnot valid: 1\r\n\r\n")
+        with connection.sock.makefile("rb") as response:
+            assert b"illegal header" in response.read()

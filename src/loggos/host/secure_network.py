@@ -122,9 +122,9 @@ class _Accepted(TlsConnection):
     def _refuse_plain(self, data: bytes) -> None:
         self._log_refusal("it does not use TLS")
         is_http = data.startswith(_HTTP_METHODS)
-        self.refuse(_USE_HTTPS if is_http else _FATAL_ALERT)
+        self.socket.write(_USE_HTTPS if is_http else _FATAL_ALERT)
         if is_http and not self._is_node:
-            self._deadline = linger(self.socket)
+            self._deadline = linger(self)
         else:
             self.socket.close()
 

@@ -47,7 +47,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._is_paused = False
         self._eof_is_pending = False  # the peer has finished sending, but the application has paused
         self._has_ended = False  # the peer has finished sending, and the application knows
-        self._is_refused = False
+        self._is_lingering = False  # after `end_session`
 
     def attach(self) -> None:
         """Call `connection_made` on the application's asyncio protocol, with this connection as its transport."""
@@ -61,11 +61,6 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         is_buffered = isinstance(self.application, asyncio.BufferedProtocol)
         self._deliver = self._decrypt_into_buffer if is_buffered else self._decrypt_to_bytes
         self.is_handshaking = True
-
-    def refuse(self, response: bytes) -> None:
-        """Send a response in place of `start_tls`. Nothing passes between the peer and the application afterwards."""
-        self._is_refused = self._has_ended = True
-        self.socket.write(response)
 
     # --- the handshake ----------------------------------------------------------------------------------------------------------
 
@@ -158,7 +153,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         # cost no handshake, because in a storm of connections many give up together.
         if self._has_sent_hello:
             self.advance_handshake()
-        if self.is_handshaking or self._is_refused or not self.is_attached:
+        if self.is_handshaking or self._is_lingering or not self.is_attached:
             return False
         if self._is_paused:  # the application has not seen all input yet
             self._eof_is_pending = True
@@ -314,7 +309,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.socket.write(self._outgoing.read())
 
     def writelines(self, buffers: Iterable[Buffer]) -> None:
-        if self._is_refused or self.socket.is_closing():
+        if self._is_lingering or self.socket.is_closing():
             return
         if self.tls is None:
             self.socket.writelines(buffers)
@@ -379,12 +374,23 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         if self._outgoing.pending and not self.socket.is_closing():
             self.socket.write(self._outgoing.read())
 
-    def close(self) -> None:
-        if self.tls is not None and not self.is_handshaking and not self.socket.is_closing():
+    def _send_close_notify(self) -> None:
+        if self.tls is not None and not (self.is_handshaking or self._is_lingering or self.socket.is_closing()):
             with suppress(ssl.SSLError):  # raised because the peer's close_notify is not awaited
                 self.tls.unwrap()
             self._flush()
+
+    def close(self) -> None:
+        self._send_close_notify()
         self.socket.close()
+
+    def end_session(self) -> asyncio.Transport:
+        """End TLS, and return the socket's transport. It discards its input, and closes at the end of that."""
+        self._send_close_notify()
+        if self._has_ended or self._eof_is_pending:
+            self.socket.close()
+        self._is_lingering = self._has_ended = True
+        return self.socket
 
     def abort(self) -> None:
         self.socket.abort()
