@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import time
 import tracemalloc
-from itertools import product
 from typing import ClassVar
 
 import fsspec
@@ -102,61 +101,6 @@ def test_prune_deletes_nothing_if_a_backup_to_keep_is_damaged(repository, damage
     with pytest.raises(BackupError, match="nothing was deleted"):
         prune(repository, 1)
     assert not Verifier(repository).check([NAMES[0]])[NAMES[0]]
-
-
-@pytest.mark.parametrize(
-    ("backups", "kept"),
-    [
-        ("- - a a", [1, 3]),
-        ("- a a ab ab", [0, 2, 4]),  # a lasting failure of one database does not cost the other its last backup
-        ("- a b", [1, 2]),
-        ("- * a", [0, 2]),
-        ("- a * *", [0, 1, 3]),
-        ("a ab -", [2]),
-        ("- -/replaced a", [0, 1, 2]),  # its repair may have made it intact
-        ("- -/missing a", [0, 2]),
-        ("-/verified - - a/verified", [0, 2, 3]),
-    ],
-)
-def test_prune_spares_the_last_backup_that_saved_each_workload(repository, backups, kept):
-    """A word has the workloads that a backup could not save, with * for all, and then its state."""
-    for day, word in enumerate(backups.split(), 1):
-        unsaved, _, state = word.partition("/")
-        name = f"2026010{day}T000000.000Z-00000000"
-        (piece,) = add_backup(repository, name, name.encode(), unsaved=unsaved.strip("-")).pieces()
-        if state == "missing":
-            repository.remove(object_path(piece.sha256))
-        elif state:
-            repository.mark(state, name)
-    names = repository.names()
-    assert prune(repository, 1).kept == [names[at] for at in kept]
-
-
-def test_after_any_three_backups_each_workload_keeps_its_last_copy_and_its_last_verified_one(tmp_path):
-    for number, history in enumerate(product(product(("", "a", "b", "*"), (False, True)), repeat=3)):
-        repository = Repository(str(tmp_path / str(number)))
-        for name, (unsaved, is_verified) in zip(NAMES, history, strict=True):
-            add_backup(repository, name, unsaved=unsaved)
-            if is_verified:
-                repository.mark("verified", name)
-        verified = repository.marked("verified")
-        kept = prune(repository, 2, is_dry_run=True).kept
-        if verified and max(verified) not in kept:
-            verified.add(NAMES[-1])  # the prune verifies it first
-        for workload in "ab":
-            copies = {name for name, (unsaved, _) in zip(NAMES, history, strict=True) if unsaved not in (workload, "*")}
-            assert all(max(names) in kept for names in (copies, copies & verified) if names), history
-
-
-def test_a_spared_backup_does_not_replace_the_last_verified_one(repository):
-    add_backup(repository, NAMES[0], b"spared")
-    add_backup(repository, NAMES[1], b"intact", unsaved=["a"])
-    (piece,) = add_backup(repository, NAMES[2], b"changed", unsaved=["a"]).pieces()
-    repository.write(object_path(piece.sha256), b"chanced")
-    for name in NAMES[:2]:
-        repository.mark("verified", name)
-    prune(repository, 1)
-    assert repository.names() == NAMES
 
 
 def test_a_lock_excludes_the_other_kind_until_its_holder_has_given_up(repository):

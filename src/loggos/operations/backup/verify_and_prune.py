@@ -107,7 +107,7 @@ def prune(
     repository.existing_names()  # so that no lock is written to a mistyped URL
     repository.check_passphrase()
     if is_dry_run:
-        return _plan(repository, keep, also_keep, lambda: None)[0]
+        return _plan(repository, keep, also_keep, lambda: None).result
     with RepositoryLock(repository, "prune") as lock:
 
         def keep_alive() -> None:
@@ -116,11 +116,10 @@ def prune(
 
         lock.delete_ended()
         # Plan under the lock. A backup that completed after the plan could rely on objects that it lists as unused.
-        pruned, unused = _plan(repository, keep, also_keep, keep_alive)
-        last_verified = max(repository.marked("verified").intersection([*pruned.kept, *pruned.removed]), default="")
-        # `_plan` compares only sizes, so all the backups to keep may be damaged, and the verified one the last that restores.
-        if last_verified in pruned.removed:
-            _verify_successor(repository, lock, pruned.kept[-1], progress)
+        pruned, unused, successor = _plan(repository, keep, also_keep, keep_alive)
+        # `_plan` compares only sizes, so all the backups to keep may be damaged, and a verified one the last that restores.
+        if successor:
+            _verify_successor(repository, lock, successor, progress)
         repository.sync("backups")  # a backup that was killed may not have synced the manifest that replaces the others
         # Mark before deleting, or after an interruption `Repository.lost` would report the deleted backups as lost.
         with suppress(StoreError):  # a full disk may have no room for the mark's directory until the end
@@ -176,22 +175,29 @@ def _delete(repository: Repository, lock: RepositoryLock, path: str) -> None:
         raise DeleteDeniedError(f"{error}. Prune with credentials that may delete; backups work without them") from None
 
 
-def _plan(
-    repository: Repository, keep: int, also_keep: Collection[str], on_progress: Callable[[], None]
-) -> tuple[Pruned, dict[str, int]]:
-    """Return the result that a prune would have, and the sizes of the objects that it would delete, by path."""
+class _Plan(NamedTuple):
+    result: Pruned
+    unused: dict[str, int]  # the sizes of the objects to delete, by path
+    successor: str  # the backup that must pass a verification first, or ""
+
+
+def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_progress: Callable[[], None]) -> _Plan:
+    """Plan a prune as if the newest backup were verified. If a deletion relies on that, the plan asks for the verification."""
     names = repository.existing_names()
     # A backup and its repair count once, or each repair would push an older backup out.
     counted = sorted(set(names) - repository.marked("replaced"))
     first_kept = counted[-keep] if len(counted) >= keep else ""
     sizes = repository.object_sizes()
-    spared = set(also_keep)
+    newest = (counted or names)[-1]
+    marked = repository.marked("verified").intersection(names)
+    verified = marked.intersection(counted)
+
+    def last_copies(candidates: Collection[str]) -> set[str]:
+        return set(_last_copies(_whole_manifests(repository, candidates, sizes, on_progress)))
+
     # A replaced or unverified backup may be intact or not, so one that is more certain stays beside it.
-    verified = repository.marked("verified").intersection(counted)
-    for candidates in verified, counted, names:
-        spared.update(_last_copies(_whole_manifests(repository, candidates, sizes, on_progress)))
-    if verified and max(verified) not in also_keep and not _manifest_to_keep(repository, names[-1], sizes).unsaved:
-        spared.discard(max(verified))  # the newest backup can take its role
+    spared = {*also_keep, *last_copies(names), *last_copies(counted), *last_copies({*verified, newest})}
+    last_verified = {*last_copies(verified), max(verified or marked, default="")}
     removed = [name for name in names if name < first_kept and name not in spared]
     kept = sorted(set(names).difference(removed))
     unused = dict(sizes)
@@ -199,7 +205,8 @@ def _plan(
         for piece in _manifest_to_keep(repository, name, sizes).pieces():
             unused.pop(piece.sha256, None)
         on_progress()
-    return Pruned(kept, removed, sum(unused.values())), {object_path(sha256): size for sha256, size in unused.items()}
+    by_path = {object_path(sha256): size for sha256, size in unused.items()}
+    return _Plan(Pruned(kept, removed, sum(unused.values())), by_path, "" if last_verified.isdisjoint(removed) else newest)
 
 
 def _last_copies(manifests: Iterator[Manifest]) -> Iterator[str]:
