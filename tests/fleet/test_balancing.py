@@ -7,6 +7,7 @@ import socket
 import ssl
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from typing import NamedTuple
 
@@ -33,6 +34,11 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.path == "/crash":
+            os._exit(1)
+        if self.path.startswith("/hold?") and os.environ["LOGGOS_NODE"] == "2":
+            open(self.path.removeprefix("/hold?"), "w").close()
+            time.sleep(600)
         time.sleep(0.03)
         body = f"{os.environ['VERSION']} {os.environ['LOGGOS_NODE']}".encode()
         self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(body), body))
@@ -63,10 +69,10 @@ class Result(NamedTuple):
     ended_s: float
 
 
-def request(connection, method, host):
+def request(connection, method, host, path="/"):
     began_s = time.monotonic()
     try:
-        connection.request(method, "/", b"order" if method == "POST" else None, {"Host": host})
+        connection.request(method, path, b"order" if method == "POST" else None, {"Host": host})
         response = connection.getresponse()
         return Result(method, response.status, response.read().decode(), began_s, time.monotonic())
     except (OSError, http.client.HTTPException) as error:
@@ -164,6 +170,30 @@ def test_losing_a_node_fails_only_the_posts_in_flight_there(fault):
         assert len(failed) <= CLIENTS
         if fault == "killed":  # a frozen replica's kernel still accepts requests
             assert [result for result in failed if result.began_s > lost_s] == []
+
+
+@pytest.mark.process
+def test_the_last_of_two_replicas_is_spared_a_deadly_request_and_takes_over_those_of_a_lost_node(tmp_path):
+    def get(path):
+        with connect(fleet.proxies[0]) as connection:
+            return request(connection, "GET", "any", path)
+
+    with running_fleet(2) as fleet, ThreadPoolExecutor(1) as pool:
+        fleet.apply(default_proxy())
+        fleet.ready("proxy", 2)  # so both nodes have made their offers, and get one replica each
+        fleet.apply(web("web", "one", 2, routes=("*",)))
+        wait_until_served(fleet.proxies[:1], "any", {"one 1", "one 2"})
+        assert get("/crash").status == 502
+        wait_for(lambda: sum(task["restarts"] for task in fleet.ready("web", 2)), "the restart")
+        wait_until_served(fleet.proxies[:1], "any", {"one 1", "one 2"})
+        assert sum(task["restarts"] for task in fleet.ready("web", 2)) == 1
+
+        held = []
+        while not (tmp_path / "held").exists():
+            held.append(pool.submit(get, f"/hold?{tmp_path / 'held'}"))
+            wait_for(lambda: held[-1].done() or (tmp_path / "held").exists(), "a replica to take the request")
+        fleet.cluster.faults.kill_host(2)
+        assert {(each.result().status, each.result().body) for each in held} == {(200, "one 1")}
 
 
 @pytest.mark.full

@@ -115,7 +115,7 @@ def test_errors_are_aiohttp_errors_that_say_what_to_do() -> None:
                 async with BalancedSession(pool, "http://users") as session:
                     with pytest.raises(aiohttp.ServerTimeoutError) as late:
                         await session.get("/")
-                if "did not respond within" in str(late.value):
+                if hung.behaviour.served:
                     break
             late.match("did not respond within")
             async with BalancedSession(pool, "http://users") as session:

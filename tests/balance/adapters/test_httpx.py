@@ -165,7 +165,7 @@ def test_errors_are_httpx_errors_that_say_what_to_do() -> None:
                 async with client(pool) as http:
                     with pytest.raises(httpx.PoolTimeout) as late:
                         await http.get("/")
-                if "did not respond within" in str(late.value):
+                if hung.behaviour.served:
                     break
             late.match("did not respond within")
             assert pool.status()[0].failed == 1 and in_flight(pool) == 0

@@ -56,6 +56,7 @@ class Rig:
         self.port = port
         self.accepted = asyncio.Queue()
         self._stack = stack
+        self._servers = {}
 
     async def replica(self, port=0):
         def accepted(reader, writer):
@@ -66,7 +67,16 @@ class Rig:
         server = await asyncio.start_server(accepted, "127.0.0.1", port)
         self._stack.callback(server.close)
         address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        self._servers[address] = server
         return address
+
+    def stop_listening(self, address):
+        self._servers[address].close()
+
+    def crash(self, connection):
+        """Close a replica's connection and its listener, as the end of its process does."""
+        self.stop_listening(connection.address)
+        connection.close()
 
     def refusing(self):
         """Return the address of a socket that is bound, but does not listen."""

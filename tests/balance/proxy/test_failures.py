@@ -59,7 +59,7 @@ async def test_an_ejected_replica_returns_without_a_request(rig):
 
 @with_proxy()
 async def test_only_an_idempotent_request_is_repeated_after_a_replica_has_received_it(rig):
-    await rig.serve(2)
+    await rig.serve(3)
     client = await rig.client(POST.replace(b"POST", b"PUT") + POST)
     first = await rig.accept(b"body")
     first.close()
@@ -72,15 +72,6 @@ async def test_only_an_idempotent_request_is_repeated_after_a_replica_has_receiv
     second.close()
     assert await status_of(client) == 502
     assert rig.accepted.empty()
-
-
-@with_proxy()
-async def test_a_request_that_crashes_replicas_is_delivered_three_times_at_most(rig):
-    await rig.serve(5)
-    client = await rig.client(GET)
-    for _ in range(3):
-        (await rig.accept()).close()
-    assert await status_of(client) == 502
 
 
 @with_proxy()

@@ -22,7 +22,7 @@ from loggos.balance.middleware.asgi import Application, Message, Receive, Scope,
 from tests.reserved_ports import reserved_base
 
 HOST = "127.0.0.1"
-HANG_DEADLINES_S = (0.05, 0.5, 5.0)  # to try in turn: on a busy machine, a short one passes before the request is sent
+HANG_DEADLINES_S = (0.05, 0.5, 5.0)  # tried in turn until the request arrives, which on a busy machine takes longer
 CERTIFICATE = Path(__file__).with_name("users.pem")
 
 

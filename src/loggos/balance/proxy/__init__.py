@@ -3,6 +3,7 @@
     server.py       `Proxy`: the listener, the connection limit, the one timer, and the graceful stop
     downstream.py   a client's connection, which takes one request at a time
     exchange.py     one request and its response: the choice of a replica, retries and WebSocket tunnels
+    repeats.py      keeps a request that may have crashed a replica from the last one
     uploads.py      an exchange whose body is buffered first
     spool.py        the disk space for those bodies
     tcp.py          the listeners and relays of TCP routes

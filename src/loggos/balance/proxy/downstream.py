@@ -26,8 +26,8 @@ from loggos.balance.proxy.buckets import check_copy_source
 from loggos.balance.proxy.exchange import Exchange
 from loggos.balance.proxy.forwarding import is_trusted, read_origin
 from loggos.balance.proxy.heads import Request, check_start, error_response, find_head_end
-from loggos.balance.proxy.memory import CONNECTION_BYTES, TLS_BUFFERS, TLS_BYTES
-from loggos.balance.proxy.settings import BUFFER_BYTES_MAX
+from loggos.balance.proxy.memory import CONNECTION_BYTES, TLS_BUFFER_FACTOR, TLS_BYTES
+from loggos.balance.proxy.settings import BUFFER_BYTES_MAX, FIRST_REQUEST_S
 from loggos.balance.proxy.uploads import BufferedExchange
 from loggos.host.tls import STEP_BYTES
 
@@ -43,9 +43,9 @@ class ClientConnection(asyncio.Protocol):
     """
 
     __slots__ = (
-        "_forwarding", "_has_sent_eof", "_input", "_is_closing", "_is_paused", "_is_trusted", "_is_waiting", "_largest_bytes",
-        "_scheme", "_unsent_bytes", "deadline_s", "exchange", "is_aborted", "is_blocked", "is_stopping", "origin", "peer",
-        "proxy", "settings", "transport",
+        "_forwarding", "_has_sent_eof", "_input", "_is_closing", "_is_paused", "_is_trusted", "_is_waiting",
+        "_largest_input_bytes", "_largest_output_bytes", "_scheme", "_unsent_bytes", "deadline_s", "exchange", "is_aborted",
+        "is_blocked", "is_stopping", "origin", "peer", "proxy", "settings", "transport",
     )  # fmt: skip
 
     def __init__(self, proxy: Proxy, scheme: bytes) -> None:
@@ -64,7 +64,8 @@ class ClientConnection(asyncio.Protocol):
         self._is_closing = False
         self._unsent_bytes = 0  # at the last deadline while closing
         self._has_sent_eof = False
-        self._largest_bytes = 0  # of one piece of data in either direction
+        self._largest_input_bytes = 0  # of one piece of data
+        self._largest_output_bytes = 0
 
     # --- the transport's callbacks ----------------------------------------------------------------------------------------------
 
@@ -82,7 +83,7 @@ class ClientConnection(asyncio.Protocol):
         if not self._is_closing:
             self._input += data
             self.advance()
-            self.count(len(data))
+            self.count_input(len(data))
 
     def eof_received(self) -> bool:
         """Keep the connection open, because a client may finish sending before it reads its responses."""
@@ -109,18 +110,36 @@ class ClientConnection(asyncio.Protocol):
 
     # --- memory -----------------------------------------------------------------------------------------------------------------
 
-    def count(self, size_bytes: int) -> None:
-        """Count a piece of data from or for the client. This may close any connection."""
-        if size_bytes > self._largest_bytes:
-            self._largest_bytes = size_bytes
+    def count_input(self, size_bytes: int) -> None:
+        """Count a piece of data from the client. This may close any connection."""
+        if size_bytes > self._largest_input_bytes:
+            self._largest_input_bytes = size_bytes
+        self.proxy.budget.spend(size_bytes)
+
+    def count_output(self, size_bytes: int) -> None:
+        """Count a piece of data for the client. This may close any connection."""
+        if size_bytes > self._largest_output_bytes:
+            self._largest_output_bytes = size_bytes
         self.proxy.budget.spend(size_bytes)
 
     def held_bytes(self) -> int:
         """Return about how much memory the connection and its exchange take."""
         held = CONNECTION_BYTES + len(self._input) + self.transport.get_write_buffer_size()
         if self._scheme == b"https":
-            held += TLS_BYTES + TLS_BUFFERS * min(self._largest_bytes, STEP_BYTES)
+            pieces_bytes = min(self._largest_input_bytes, STEP_BYTES) + min(self._largest_output_bytes, STEP_BYTES)
+            held += TLS_BYTES + int(TLS_BUFFER_FACTOR * pieces_bytes)
         return held + (self.exchange.held_bytes() if self.exchange is not None else 0)
+
+    def is_idle(self, now_s: float) -> bool:
+        """Return whether closing loses no request and no response. A client that has just connected is about to send one."""
+        if self.exchange is not None or self._input or self.transport.get_write_buffer_size():
+            return False
+        return not self._is_waiting or now_s >= self.deadline_s - self.settings.head_s + FIRST_REQUEST_S
+
+    @property
+    def awaits_replica(self) -> bool:
+        """Whether a request is running that the client does not hold up."""
+        return self.exchange is not None and not (self.is_blocked or self.exchange.awaits_client)
 
     # --- requests ---------------------------------------------------------------------------------------------------------------
 

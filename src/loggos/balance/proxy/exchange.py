@@ -3,7 +3,8 @@
 A request is tried on another replica as long as the client has seen nothing of a final response, and:
 
 - no replica has received any of it, whatever its method; or
-- it is idempotent (RFC 9110, section 9.2.2), and small enough to have been kept.
+- it is idempotent (RFC 9110, section 9.2.2), small enough to have been kept, and only one replica has received it.
+  repeats.py decides which replica may get it then.
 
 A response that breaks off later resets the client's connection, so that the client cannot take it for a complete one. After a 101
 the exchange is a tunnel: both bodies then last until a connection closes.
@@ -32,6 +33,7 @@ from loggos.balance.proxy.heads import (
     find_head_end,
 )
 from loggos.balance.proxy.memory import CONNECTION_BYTES
+from loggos.balance.proxy.repeats import LastReplicaError, Suspect
 from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVERIES_MAX, UPLOAD_BYTES_PER_S_MIN, UPLOAD_GRACE_S
 from loggos.protocols.service_watch import ABANDONED_S, UNANSWERED_S
 
@@ -49,8 +51,8 @@ class Exchange:
 
     __slots__ = (
         "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_hurried", "_is_chunking", "_kept", "_replica",
-        "_sent_bytes", "_service", "_started_s", "_tried", "_tunnel_s", "_uploaded_bytes", "body", "client", "request",
-        "response", "silence_s", "upstream",
+        "_sent_bytes", "_service", "_started_s", "_suspect", "_tried", "_tunnel_s", "_uploaded_bytes", "body", "client",
+        "request", "response", "silence_s", "upstream",
     )  # fmt: skip
     REUSES_CONNECTIONS = True
 
@@ -67,6 +69,7 @@ class Exchange:
         self._tried: tuple[str, ...] = ()  # the addresses of failed attempts
         self._hurried = ""  # the address of a replica that did not accept within the short timeout
         self._deliveries = 0
+        self._suspect: Suspect | None = None
         self._uploaded_bytes = 0
         self._head_start = b""  # of a response
         self._is_chunking = False
@@ -151,15 +154,19 @@ class Exchange:
         if endpoint is None:
             self.fail(503, "the service has no ready replica")
             return
-        service.balancer.started(endpoint.name, now_s)
-        self._attempt_s = now_s
-        self._replica = replica = service.replicas[endpoint.name]
-        replica.exchanges[self] = None
+        replica = service.replicas[endpoint.name]
+        self._begin_attempt(replica, now_s)
         connection = None if self._tried or not self.REUSES_CONNECTIONS else replica.take_idle(now_s)
         if connection is None:
             self._connecting = replica.spawn(self._connect(replica))
         else:
             self._send_on(connection)
+
+    def _begin_attempt(self, replica: Upstream, now_s: float) -> None:
+        self._service.balancer.started(replica.address, now_s)
+        self._attempt_s = now_s
+        self._replica = replica
+        replica.exchanges[self] = None
 
     async def _connect(self, replica: Upstream) -> None:
         settings = self.client.settings
@@ -171,6 +178,9 @@ class Exchange:
             self._connect_failed(replica, is_last=is_last, has_timed_out=isinstance(error, TimeoutError))
             return
         self._connecting = None
+        self._connected(connection)
+
+    def _connected(self, connection: UpstreamConnection) -> None:
         if connection.transport.is_closing():
             self._retry(502, "the replica closed the connection", may_retry=True)
             return
@@ -288,6 +298,8 @@ class Exchange:
 
     def upstream_failed(self, reason: str) -> None:
         """Retry after the loss of the connection or the replica if that is safe, and otherwise fail."""
+        if self.upstream is not None:
+            self._suspect = Suspect(self.upstream.replica, self._service, self.client.settings, monotonic())
         self._retry(502, reason, may_retry=self._is_repeatable())
 
     def replica_silent(self) -> None:
@@ -315,7 +327,28 @@ class Exchange:
         now_s = monotonic()
         self._end_attempt(now_s, ok=False)
         self._head_start = b""
-        self.send(now_s)
+        if self._suspect is None:
+            self.send(now_s)
+            return
+        self.silence_s = self._service.silence_s + self.client.settings.crash_report_s  # the wait is no replica's fault
+        self.client.extend_deadline()
+        self._connecting = self._suspect.replica.spawn(self._repeat(self._suspect))
+
+    async def _repeat(self, suspect: Suspect) -> None:
+        try:
+            connection = await suspect.clearance()
+        except LastReplicaError:
+            self._connecting = None
+            self.fail(502, "the request may have crashed its replica, so it is not repeated on the last one")
+            return
+        self._connecting = None
+        self.silence_s = self._service.silence_s
+        self.client.extend_deadline()
+        if connection is None:
+            self.send(monotonic())
+        else:
+            self._begin_attempt(suspect.replica, monotonic())
+            self._connected(connection)
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
 

@@ -2,6 +2,12 @@
 
 Exact accounts would cost every request. So the proxy counts just the bytes that arrive, which is the most by which the total can
 have grown, and adds up what the connections hold whenever another quarter of the budget has arrived.
+
+Connections are closed in the order of the harm that this does:
+
+1. idle ones, which a server may close at any time, and which clients open again (RFC 9112, section 9.5);
+2. those that wait for their clients to send or to read;
+3. those that wait for a replica.
 """
 
 from __future__ import annotations
@@ -18,7 +24,7 @@ log = logging.getLogger("loggos.proxy")
 
 CONNECTION_BYTES: Final = 4 << 10  # the objects of a connection, or of an exchange with its replica's connection
 TLS_BYTES: Final = 32 << 10  # OpenSSL's state of a connection
-TLS_BUFFERS: Final = 3  # which each grow to the size of the largest piece of data, and never shrink
+TLS_BUFFER_FACTOR: Final = 1.5  # the buffer of each direction grows to this multiple of its largest piece, and never shrinks
 WARNING_S: Final = 10.0  # between two messages in the log
 
 
@@ -41,13 +47,24 @@ class MemoryBudget:
             self._shed(self._bytes_max - self._room_bytes)
 
     def _shed(self, kept_bytes_max: int) -> None:
-        """Of the connections that hold more than the average, close those first that are closest to their timeouts."""
+        """Close connections until the rest hold at most `kept_bytes_max`, beginning with those that are idle longest."""
         held = {connection: connection.held_bytes() for connection in self._connections if not connection.is_aborted}
         total = sum(held.values())
         if total <= kept_bytes_max:
             return
+        now_s = monotonic()
+        for connection in sorted((each for each in held if each.is_idle(now_s)), key=lambda each: each.deadline_s):
+            connection.abort()
+            total -= held.pop(connection)
+            if total <= kept_bytes_max:
+                return
+        self._reset_busy(held, kept_bytes_max)
+
+    def _reset_busy(self, held: dict[ClientConnection, int], kept_bytes_max: int) -> None:
+        """Within each kind, begin with the connections that hold more than the average and are closest to their timeouts."""
+        total = sum(held.values())
         average = total // len(held)
-        for connection in sorted(held, key=lambda each: (held[each] < average, each.deadline_s)):
+        for connection in sorted(held, key=lambda each: (each.awaits_replica, held[each] < average, each.deadline_s)):
             connection.reset()
             total -= held[connection]
             if total <= kept_bytes_max:

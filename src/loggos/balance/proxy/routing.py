@@ -135,7 +135,10 @@ class Service:
             if address not in usable:
                 upstream.unpublish()
             if address in listed:
-                upstream.is_silent = listed[address].is_silent
+                replica = listed[address]
+                upstream.is_silent = replica.is_silent
+                upstream.has_drained = replica.is_draining or (upstream.has_drained and not replica.is_published)
+                upstream.is_fixed = not replica.task and not self.bucket
             for exchange in list(upstream.exchanges):
                 if address not in listed:
                     exchange.replica_ended(was_silent=upstream.is_silent)

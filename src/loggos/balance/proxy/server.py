@@ -50,7 +50,7 @@ class _Encrypted(TlsConnection):
         super().receive_in_steps(data)
         if self.is_handshaking:  # OpenSSL keeps all of an incomplete message
             self._handshake_bytes += len(data)
-            self._client.count(self._handshake_bytes)
+            self._client.count_input(self._handshake_bytes)
 
 
 class Proxy:
@@ -100,7 +100,8 @@ class Proxy:
 
     def _evict(self) -> bool:
         now_s = monotonic()
-        for connection in list(islice(self.connections, EVICTION_SCAN_MAX)):
+        examined = list(islice(self.connections, EVICTION_SCAN_MAX))
+        for connection in sorted(examined, key=lambda each: not each.is_idle(now_s)):
             del self.connections[connection]
             if connection.exchange is None and not connection.transport.get_write_buffer_size():
                 connection.abort()

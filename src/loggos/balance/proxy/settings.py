@@ -13,12 +13,13 @@ HEAD_BYTES_MAX: Final = 32 << 10  # of a request or response, and of trailers; n
 FIELDS_MAX: Final = 200  # in one head; tiny fields would otherwise take thirty times their size in memory
 CHUNK_LINE_BYTES_MAX: Final = 1 << 10  # a chunk's size and extensions
 BUFFER_BYTES_MAX: Final = 64 << 10  # of a client's input that waits, and of a request that is kept for a retry
-DELIVERIES_MAX: Final = 3  # of an idempotent request, so that one that crashes its server cannot take down a whole service
+DELIVERIES_MAX: Final = 2  # of an idempotent request: a failed retry is not retried (RFC 9110, section 9.2.2)
 ATTEMPTS_MAX: Final = 8  # of any request, including those that reached no replica
 UNSENT_BYTES_MAX: Final = 128 << 10  # in the kernel for one client, instead of 4 MiB; cgroup v2 charges it to the proxy
 TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # conda's Python for Linux lacks the name
 UPLOAD_BYTES_PER_S_MIN: Final = 1 << 10  # at the limit on connections, an upload that is slower on average makes space
 UPLOAD_GRACE_S: Final = 10.0  # before that rate is expected
+FIRST_REQUEST_S: Final = 1.0  # from a connect until a connection without a request counts as idle
 DEFAULT_POLICY: Final = "least_request"
 
 
@@ -38,6 +39,7 @@ class Settings:
     last_connect_s: float = 5.0  # for the last one: long enough for a lost SYN to be sent twice more
     upstream_idle_s: float = 1.0  # shorter than any common server's keep-alive timeout; gunicorn's is 2 s (conbench#1156)
     probe_s: float = 1.0  # between attempts to connect to an ejected replica
+    crash_report_s: float = 5.0  # for a live node to report a replica's crash, after which the node counts as lost
     stop_s: float = 8.0  # for requests in flight after SIGTERM; the fleet sends SIGKILL after 10 s
     tick_s: float = 0.25
     trusted: Networks = ()  # of the balancers whose forwarding fields are believed

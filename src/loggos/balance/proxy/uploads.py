@@ -157,7 +157,7 @@ class BufferedExchange(Exchange):
         else:
             self.client.proxy.loop.call_soon(self.upstream_drained)
         self.client.advance()
-        self.client.count(upstream.transport.get_write_buffer_size())
+        self.client.proxy.budget.spend(upstream.transport.get_write_buffer_size())
 
     def _finish(self, *, is_reusable: bool) -> None:
         super()._finish(is_reusable=is_reusable and not (self._blocks or self._tail))

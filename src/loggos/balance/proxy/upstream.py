@@ -83,7 +83,7 @@ class UpstreamConnection(asyncio.Protocol):
         if self.exchange is not None:
             client = self.exchange.client
             self.exchange.response_received(data)
-            client.count(len(data))
+            client.count_output(len(data))
         elif self._greeting is not None:  # a server that speaks first, as in gRPC, can do so before `connect` has returned
             self._greeting += data
             self.transport.pause_reading()
@@ -148,6 +148,8 @@ class Upstream:
         self.idle: dict[UpstreamConnection, None] = {}  # the longest idle first
         self.is_published = True
         self.is_silent = False
+        self.has_drained = False  # it was unpublished in order to be stopped
+        self.is_fixed = False  # no node reports its state
         self.succeeded = 0
         self.failed = 0
         self.unanswered = 0
@@ -157,6 +159,11 @@ class Upstream:
         self._balancer = balancer
         self._settings = settings
         self._probe: asyncio.Task[None] | None = None
+
+    @property
+    def is_ejected(self) -> bool:
+        """Whether the last attempt to connect has failed."""
+        return self._probe is not None
 
     def outcomes(self, now_s: float) -> Outcomes:
         """Return the counts by which a rollout compares replicas. Waiting requests are counted here, so they need no timers."""
