@@ -111,6 +111,17 @@ def test_a_backup_runs_and_fails(tab, api):
     tab.check()
 
 
+def test_a_backup_that_lacks_a_volume_is_shown_as_incomplete(tab, api):
+    name = api.call("backup/begin", location="/lacking")["name"]
+    api.call("backup/end", name=name, is_complete=True)
+    api.call("backup/report", location="/lacking", step="backup", name=name, warning="the backup has no current copy of db")
+    expect(tab.visit("/backups").locator("tr", has_text=name)).to_contain_text("incomplete")
+    expect(tab.main).to_contain_text("no current copy of db")
+    api.call("backup/report", location="/lacking", step="backup")
+    expect(tab.main).not_to_contain_text("no current copy of db")
+    tab.check()
+
+
 def test_a_backup_schedule_is_shown(tab, api):
     schedule = Schedule(location=f"/{MARKUP}", every_ms=6 * 3_600_000)
     row = {"kind": SCHEDULE, "name": row_name(schedule.location)}

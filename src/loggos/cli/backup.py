@@ -17,7 +17,7 @@ from typer import Option
 
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.sizes import format_size
-from loggos.cli.backup_output import Url, format_time, working
+from loggos.cli.backup_output import Url, conclude, format_time, working
 from loggos.cli.backup_schedule import dismiss, schedule_app
 from loggos.cli.cluster_choice import names_cluster
 from loggos.cli.connection import AdminOptions
@@ -34,10 +34,12 @@ from loggos.cli.partial_restore import AsOption, PathOption, TableOption, TopicO
 from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, open_repository
 from loggos.cli.restore_source import RehearsalOption, RestoreSource, SavedSecretsOption
 from loggos.cli.tables import show
+from loggos.client.admin_api import AdminClient, AdminError
 from loggos.host.signals import stop_signals
 from loggos.operations.backup import verify_and_prune
 from loggos.operations.backup.manifest import Manifest
 from loggos.operations.backup.messages import BackupError
+from loggos.operations.backup.outcome import Outcome
 from loggos.operations.backup.schedule import REASON_CHARS_MAX
 from loggos.operations.backup.schedule_client import location_of
 from loggos.operations.backup.verify_and_prune import Verifier
@@ -86,7 +88,7 @@ def _summary(manifest: Manifest) -> dict[str, Any]:
         "partitions": len(manifest.partitions),
         "blocks": len(manifest.blocks),
         "bytes": manifest.size,
-        "warnings": list(manifest.unsaved.values()),
+        "warnings": list(manifest.outcome.warnings),
     }
 
 
@@ -109,13 +111,12 @@ def create(
     from loggos.operations.backup.session import BackupSession
     from loggos.operations.backup.take_backup import take_backup
 
-    with reported("backup", url, admin), working() as progress:
+    with reported("backup", url, admin) as report, working() as progress:
         repository = open_repository(url, passphrase_file, encrypt=encrypt)
         session = BackupSession(admin.client())
         _unwind_on_stop_signals()
         manifest, read_bytes, stored_bytes = take_backup(session, repository, progress, is_full=full)
-    for warning in session.unsaved.values():
-        warn(warning)
+        report.outcome = manifest.outcome
     if repository.has_passphrase and manifest.is_secured and not manifest.sealing_keys:
         warn(
             "the backup lacks the key of the fleet's secrets, which nodes of release 0.8 or later give only to an administrator: "
@@ -124,12 +125,8 @@ def create(
     if as_json:
         totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes}
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))
-    else:
-        sizes = f"{format_size(manifest.size)}, of which {format_size(stored_bytes)} had to be stored"
-        outcome = "is stored, but incomplete" if manifest.unsaved else "is complete"
-        print(f"Backup {manifest.name} {outcome}: {sizes}.{' It is encrypted.' * repository.has_passphrase}")
-    if manifest.unsaved:
-        raise typer.Exit(ExitCode.FAILED)
+    details = f", of which {format_size(stored_bytes)} had to be stored.{' It is encrypted.' * repository.has_passphrase}"
+    conclude(manifest.outcome, as_json, details)
 
 
 @backup_app.command()
@@ -329,10 +326,14 @@ def _local_configs(data: Path, nodes: int, is_secured: bool, consensus: str) -> 
 
 @dataclass(slots=True)
 class Report:
-    """A command sets `damage` to what a verification has found, and `is_partial` if only damage would say anything."""
+    """A command sets `damage` to what a verification has found, and `is_partial` if only damage would say anything.
+
+    `outcome` is that of the backup that it has stored.
+    """
 
     damage: str = ""
     is_partial: bool = False
+    outcome: Outcome | None = None
 
 
 @contextmanager
@@ -367,4 +368,13 @@ def reported(step: str, url: str, admin: AdminOptions) -> Iterator[Report]:
                 caller = api.call("security/caller", timeout_s=_REPORT_TIMEOUT_S)  # first, so that no denial is logged
                 if msgspec.convert(caller["principal"], Principal).may_back_up:
                     result = {"error": error[:REASON_CHARS_MAX], "is_damage": bool(report.damage)}
-                    api.call("backup/report", timeout_s=_REPORT_TIMEOUT_S, location=location, step=step, **result)
+                    _send_report(api, report.outcome, location=location, step=step, **result)
+
+
+def _send_report(api: AdminClient, outcome: Outcome | None, **result: Any) -> None:
+    if outcome is not None and not outcome.is_complete:
+        with suppress(AdminError):  # A node of release 0.15 or earlier rejects these arguments.
+            warning = outcome.warning[:REASON_CHARS_MAX]
+            api.call("backup/report", timeout_s=_REPORT_TIMEOUT_S, name=outcome.name, warning=warning, **result)
+            return
+    api.call("backup/report", timeout_s=_REPORT_TIMEOUT_S, **result)

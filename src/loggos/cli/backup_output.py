@@ -1,4 +1,4 @@
-"""What the backup commands share: their URL argument, their formats and their progress display."""
+"""What the backup commands share: their URL argument, their formats, their progress display and their verdict."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Annotated, Final
 
-from typer import Argument
+from typer import Argument, Exit
 
 from loggos.base.sizes import format_size
-from loggos.cli.exit_codes import CommandError, Situation, situation_of
+from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
 from loggos.client.admin_api import AdminError
 from loggos.operations.backup.messages import BackupError
+from loggos.operations.backup.outcome import Outcome
 
 _BAR_WIDTH: Final = 30
 _REDRAW_S: Final = 0.1
@@ -25,6 +26,17 @@ Url = Annotated[str, Argument(metavar="URL", help="A folder, or an fsspec URL su
 def format_time(wall_ms: int) -> str:
     """Return a time in UTC."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(wall_ms / 1000))
+
+
+def conclude(outcome: Outcome, as_json: bool, details: str = ".") -> None:
+    """End a command that has taken a backup: print its outcome, and exit with 1 if it is incomplete."""
+    for warning in outcome.warnings:
+        warn(warning)
+    if not as_json:
+        verdict = "is complete" if outcome.is_complete else "is stored, but incomplete"
+        print(f"Backup {outcome.name} {verdict}: {format_size(outcome.size)}{details}")
+    if not outcome.is_complete:
+        raise Exit(ExitCode.FAILED)
 
 
 class _ProgressDisplay:

@@ -13,13 +13,13 @@ from typer import Argument, Option
 
 from loggos.base.errors import ConfigError, InputError
 from loggos.base.sizes import format_size
-from loggos.cli.backup_output import Url, format_time, working
+from loggos.cli.backup_output import Url, conclude, format_time, working
 from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import CommandGroup, JsonOption, command_group
 from loggos.cli.options import PERIOD_MS, as_typed
 from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, schedule_passphrase
-from loggos.operations.backup.schedule import Access, Schedule, Status
+from loggos.operations.backup.schedule import Access, Schedule, Status, Step
 from loggos.operations.backup.schedule_client import ScheduleClient, location_of
 from loggos.operations.backup.schedule_folder import mark_folder
 from loggos.operations.backup.schedule_health import failed_checks, summarize
@@ -77,7 +77,8 @@ def set_schedule(
     """Create or replace the schedule for a location, and take the first backup.
 
     The nodes first check that they can use the store. They keep the passphrase, and the store's credentials from this command's
-    environment, where no task can read them.
+    environment, where no task can read them. If the first backup fails or is incomplete, the schedule stays, and the exit code
+    is 1.
 
     Example: loggos backup schedule set /mnt/backups/loggos --every 6h --keep 28 --encrypt
     """
@@ -178,13 +179,20 @@ def _warn_of_risks(schedule: Schedule, trial: Status) -> None:
 
 
 def _follow(client: ScheduleClient, schedule: Schedule, request: int | None, as_json: bool) -> None:
-    """Wait for a request, if there is one, and show the schedule."""
+    """Wait for a request, if there is one, and show the schedule and the outcome of the requested backup."""
     with working() as progress:
         status = _schedules(client)[schedule.location][1] if request is None else client.wait(schedule, request, progress)
     _print([(schedule, status)], as_json)
-    if request is not None and status.failures:
+    if request is None:
+        return
+    outcome = None if Step.BACKUP in status.failures else status.outcome  # After a failure, it is an earlier backup's.
+    if status.failures:
+        for warning in outcome.warnings if outcome else ():
+            warn(warning)
         step, failure = max(status.failures.items(), key=lambda each: each[1].retry_ms)
         raise CommandError(Situation.REJECTED, f"the {step} step failed, and the nodes will retry it: {failure.reason}")
+    if outcome is not None:
+        conclude(outcome, as_json)
 
 
 def _print(found: list[tuple[Schedule, Status]], as_json: bool) -> None:
@@ -200,6 +208,7 @@ def _print(found: list[tuple[Schedule, Status]], as_json: bool) -> None:
             ("nodes", ", ".join(map(str, each.nodes)) or "none"),
             ("unusable on", each.unusable),
             ("last backup", f"{each.last.name}, {format_size(each.last.size)}" if each.last else "none"),
+            *(("incomplete", warning) for warning in each.warnings),
             ("last verified", f"{each.verified or 'none'} (every {each.verify_every})"),
             *((f"{step} failed", reason) for step, reason in each.failures.items()),
             ("running", each.running) if each.running else (f"next {each.next_step}", format_time(each.next_ms)),
@@ -222,6 +231,8 @@ def show(admin: AdminOptions, as_json: JsonOption = False) -> None:
 @schedule_app.command()
 def run(admin: AdminOptions, url: Which = "", full: Full = False, no_wait: NoWait = False, as_json: JsonOption = False) -> None:
     """Take a scheduled backup at once, and retry the steps that have failed.
+
+    If a database or volume cannot be saved, the rest is stored, and the exit code is 1.
 
     Example: loggos backup schedule run
     """

@@ -59,12 +59,17 @@ class Data(Arguments, frozen=True):
 
 
 class Report(Arguments, frozen=True):
-    """The arguments of the admin API call that reports how a backup command has ended. `error` is empty after a success."""
+    """The arguments of the admin API call that reports how a backup command has ended. `error` is empty after a success.
+
+    `warning` is what the stored backup `name` lacks.
+    """
 
     location: Annotated[str, msgspec.Meta(max_length=LOCATION_CHARS_MAX)]
     step: Literal["backup", "verify", "prune"]
     error: str = ""
     is_damage: bool = False
+    name: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    warning: str = ""
 
 
 def _refuse_rehearsal(call: AdminCall) -> None:
@@ -143,8 +148,9 @@ async def list_destinations(call: AdminCall, arguments: Arguments) -> list[Desti
 
 
 async def report(call: AdminCall, arguments: Report) -> None:
-    """Record a failure, which is a problem until the same step succeeds at that location."""
-    await record_result(call.node, arguments.location, Step(arguments.step), Result(arguments.error, arguments.is_damage))
+    """Record a failure or an incomplete backup, which is a problem until the same step succeeds at that location."""
+    result = Result(arguments.error, arguments.is_damage, arguments.name, warning=arguments.warning)
+    await record_result(call.node, arguments.location, Step(arguments.step), result)
 
 
 class Publication(Arguments, frozen=True):

@@ -13,6 +13,7 @@ import msgspec
 
 from loggos.base.engine_names import PAXOS
 from loggos.operations.backup.messages import BackupError, PassphraseError
+from loggos.operations.backup.outcome import Outcome
 
 if TYPE_CHECKING:
     from loggos.operations.backup.encryption import Key, Keyring
@@ -101,6 +102,11 @@ class Manifest(msgspec.Struct, frozen=True):
     def size(self) -> int:
         """The bytes of data in the backup, including those that it shares with other backups."""
         return sum(piece.size for piece in self.pieces())
+
+    @property
+    def outcome(self) -> Outcome:
+        """Whether the backup is complete, and what it lacks."""
+        return Outcome(self.name, self.size, tuple(self.unsaved.values()))
 
 
 class _File(msgspec.Struct, frozen=True):

@@ -61,7 +61,8 @@ async def record_result(node: RunningNode, location: str, step: Step, result: Re
     if step is not Step.BACKUP and not any(each.location == location for each in node.backups.machine.backups):
         return  # the repository is another cluster's
     status = next((each for each in _decoded(settings.machine, STATUS, Status) if each.location == location), None)
-    if step is not Step.VERIFY and not result.error and not (status and step in status.failures):
+    ends_problem = status is not None and (step in status.failures or (step is Step.BACKUP and status.manual_warning))
+    if step is not Step.VERIFY and not result.error and not result.warning and not ends_problem:
         return
     status = recorded(status or Status(location=location), step, result, node.env.clock.wall_ms())
     unscheduled = [each for each in settings.machine.of(STATUS) if (SCHEDULE, each.name) not in settings.machine.rows]

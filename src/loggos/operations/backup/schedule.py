@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.durations import duration
+from loggos.operations.backup.outcome import Outcome
 
 SCHEDULE: Final = "backup-schedule"  # the kinds of the two rows
 STATUS: Final = "backup-status"
@@ -30,6 +31,7 @@ REPAIR_MS: Final = 600_000  # the same after damage, whose repair reads all of t
 _DOUBLINGS_MAX: Final = 7
 _CLOCK_SKEW_MS: Final = HOUR_MS  # a recorded time that is further ahead comes from a wrong clock, and is not waited for
 _INTERRUPTIONS_MAX: Final = 2  # in a row; reboots explain that many
+_INCOMPLETE_MAX: Final = 50  # names in a status, which every renewal of a lease writes to the log
 
 
 class Step(StrEnum):
@@ -140,6 +142,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     verified: Taken | None = None
     held: tuple[str, ...] = ()  # the backups in the store after the last one; of very many, the oldest and the newest
     warning: str = ""  # what the last scheduled backup lacks
+    manual_warning: str = ""  # what the last backup lacks, if a user's command took it
+    incomplete: tuple[str, ...] = ()  # the latest backups that lack something, however they were taken
     is_pruned: bool = False  # since the last backup
     worked_ms: int = 0  # when a scheduled step last succeeded
     succeeded_ms: dict[Step, int] = {}
@@ -150,6 +154,11 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     def is_damaged(self) -> bool:
         """Whether the last verification found damage."""
         return Step.VERIFY in self.failures and self.failures[Step.VERIFY].is_damage
+
+    @property
+    def outcome(self) -> Outcome | None:
+        """The outcome of the last scheduled backup that was stored."""
+        return Outcome.from_warning(self.last.name, self.last.size, self.warning) if self.last else None
 
     def running(self, now_ms: int) -> Lease | None:
         """Return the lease, unless its holder seems to be gone."""
@@ -247,9 +256,18 @@ def recorded(status: Status, step: Step, result: Result, now_ms: int, node: int 
     failures = dict(status.failures)
     earlier = failures.pop(step, None)
     if not result.error:
+        if step is Step.BACKUP:
+            status = _stored(status, result, is_manual=not node)
         return replace(status, failures=failures, succeeded_ms=status.succeeded_ms | {step: now_ms})
     count = earlier.count if earlier else 0
     delay_ms = (REPAIR_MS if result.is_damage else RETRY_MS) << min(count, _DOUBLINGS_MAX)
     reason = result.error[:REASON_CHARS_MAX]
     failures[step] = Failure(reason, now_ms, now_ms + round(delay_ms / speed), count + 1, node, result.is_damage)
     return replace(status, failures=failures)
+
+
+def _stored(status: Status, result: Result, *, is_manual: bool) -> Status:
+    """Return the status with what a stored backup lacks."""
+    incomplete = (*status.incomplete, result.name) if result.warning else status.incomplete
+    manual_warning = result.warning[:REASON_CHARS_MAX] if is_manual else ""
+    return replace(status, incomplete=incomplete[-_INCOMPLETE_MAX:], manual_warning=manual_warning)

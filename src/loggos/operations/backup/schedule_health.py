@@ -64,6 +64,7 @@ class Summary(msgspec.Struct, frozen=True):
     running: str
     next_step: Step
     next_ms: int
+    warnings: tuple[str, ...] = ()  # what the last backup lacks
 
 
 def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
@@ -84,6 +85,7 @@ def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
         running=f"{lease.step} on node {lease.node}" if lease else "",
         next_step=step,
         next_ms=due_ms,
+        warnings=status.outcome.warnings if status.outcome else (),
     )
 
 
@@ -167,9 +169,10 @@ def _failures(found: Destination, now_ms: int) -> Iterator[Problem]:
             remedy = f"fix the cause, and wait for the retry or run `loggos backup schedule run {url}`"
             alert_after_s = _PRUNE_RETRIES_S if step is Step.PRUNE else _RETRIES_S
         yield _problem(kind, status.location, what, cause, remedy, alert_after_s)
-    if found.schedule and status.warning:
-        remedy = f"fix the cause, and run `loggos backup schedule run {url}`"
-        yield _problem("backup_incomplete", status.location, "The last backup to {} is incomplete", status.warning, remedy, 0)
+    if warning := status.manual_warning or (status.warning if found.schedule else ""):
+        by_hand = f"`loggos backup create {url}`. If the location is out of use, run `loggos backup dismiss {url}`"
+        remedy = "fix the cause, and run " + (f"`loggos backup schedule run {url}`" if found.schedule else by_hand)
+        yield _problem("backup_incomplete", status.location, "The last backup to {} is incomplete", warning, remedy, 0)
 
 
 def _unreported_failure(found: Destination, now_ms: int) -> str:

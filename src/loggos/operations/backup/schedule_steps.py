@@ -106,7 +106,7 @@ class _Steps:
             manifest = take().manifest
         held.append(manifest.name)
         del held[_HELD_AT_EACH_END:-_HELD_AT_EACH_END]
-        warning = "; ".join(manifest.unsaved.values())
+        warning = manifest.outcome.warning
         return Result(name=manifest.name, size=manifest.size, vanished=min(lost, default=""), held=tuple(held), warning=warning)
 
     def _make_room(self, error: StoreError) -> bool:

@@ -29,11 +29,14 @@ def list_backups(request: Request) -> View:
     backups = request.read("Backups", from_admin("backup/list", list[BackupRow]))
     complete = [each for each in backups if each.is_complete]
     found = request.read("Backup schedules", from_admin("backup/destinations", list[Destination]))
+    incomplete = {name for each in found for name in each.status.incomplete}
+    incomplete |= {each.status.last.name for each in found if each.status.last and each.status.warning}
     now_ms = time.time_ns() // 1_000_000
     search = request.text("search", "")
     variables = {
         "backups": request.paged([each for each in backups if search in each.name or search in each.location]),
-        "newest": complete[0] if complete else None,
+        "newest": next((each for each in complete if each.name not in incomplete), None),
+        "incomplete": incomplete,
         "running": sum(bool(each.expires_ms) for each in backups),
         "interval_ms": usual_interval_ms(complete),
         "problems": list(backup_problems(found, now_ms)),
