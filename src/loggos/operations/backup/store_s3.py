@@ -14,6 +14,7 @@ import botocore.session
 import fsspec.config
 from aiohttp import ClientError as HttpError
 from botocore import exceptions
+from botocore.config import Config
 from botocore.configprovider import ConfiguredEndpointProvider
 from s3fs.core import S3_RETRYABLE_ERRORS, S3FileSystem
 
@@ -23,6 +24,7 @@ from loggos.operations.backup.store_connection import FsspecConnection, Options,
 _NETWORK_ERRORS: Final = (*S3_RETRYABLE_ERRORS, HttpError, exceptions.ConnectionError, exceptions.IncompleteReadError)
 _TRANSIENT_STATUSES: Final = frozenset({408, 429, 500, 502, 503, 504})
 _TRANSIENT_CODES: Final = frozenset({"RequestTimeout", "BadDigest", "IncompleteBody", "XAmzContentSHA256Mismatch"})
+_CHECKSUM_OPTIONS: Final = ("request_checksum_calculation", "response_checksum_validation")  # of botocore 1.36 and later
 
 
 class S3Connection(FsspecConnection):
@@ -36,7 +38,7 @@ class S3Connection(FsspecConnection):
             bundle.write_text(certificates)
             settings["client_kwargs"] = {**settings.get("client_kwargs", {}), "verify": str(bundle)}
         limits = {"connect_timeout": timeout_s, "read_timeout": timeout_s, "retries": {"total_max_attempts": 1}}
-        settings["config_kwargs"] = limits | settings.get("config_kwargs", {})
+        settings["config_kwargs"] = _with_one_checksum(limits | settings.get("config_kwargs", {}))
         # With more concurrency, s3fs asks for the size of each object before it reads it.
         fs = S3FileSystem(**settings | {"skip_instance_cache": True, "use_listings_cache": False, "max_concurrency": 1})
         fs.retries = 1
@@ -63,6 +65,15 @@ class S3Connection(FsspecConnection):
         self._files.close()
 
 
+def _with_one_checksum(config: dict[str, Any]) -> dict[str, Any]:
+    """Return botocore's options without a checksum of its own. Cloudflare R2 rejects an upload that has two.
+
+    This overrides `config`, because a stored schedule may hold botocore's default, and options that this botocore lacks.
+    """
+    config = config | {"request_checksum_calculation": "when_required"}
+    return {name: value for name, value in config.items() if name not in _CHECKSUM_OPTIONS or name in Config.OPTION_DEFAULTS}
+
+
 def gather(given: Options) -> dict[str, Any]:
     """Return `given` with the key, endpoint, region and CA bundle from this user's AWS variables and files."""
     options = dict(given)
@@ -83,7 +94,7 @@ def gather(given: Options) -> dict[str, Any]:
         options.setdefault("endpoint_url", endpoint)
     if region := session.get_config_variable("region"):
         client.setdefault("region_name", region)
-    names = ("s3", "request_checksum_calculation", "response_checksum_validation")
+    names = ("s3", "response_checksum_validation")
     configured = {name: value for name in names if (value := session.get_config_variable(name))}
     options["config_kwargs"] = configured | options.get("config_kwargs", {})
     if isinstance(bundle := client.get("verify", session.get_config_variable("ca_bundle")), str):
