@@ -17,7 +17,8 @@ _HOST: Final = re.compile(r"(?:\[([0-9a-f:.]{2,45})\]|([a-z0-9_.-]{1,253}))(?::[
 _PRIVATE: Final = (".localhost", ".local", ".internal")
 
 
-def _configured_names(config: NodeConfig) -> tuple[str, ...]:
+def configured_names(config: NodeConfig) -> tuple[str, ...]:
+    """Return the host names and addresses that a node's configuration gives to it and to its peers."""
     return (*config.http_names, *config.security.names, config.host, *[host for host, _ in config.peer_addresses().values()])
 
 
@@ -30,7 +31,7 @@ class OriginCheck:
 
     def __init__(self, server: NodeConfig | Iterable[str]) -> None:
         """Allow the host names in a node's configuration, or the given ones."""
-        names = server if isinstance(server, Iterable) else _configured_names(server)
+        names = server if isinstance(server, Iterable) else configured_names(server)
         self._names = {name.lower().removesuffix(".") for name in names}
         self.rejection_reason = lru_cache(256)(self._rejection_reason)
 

@@ -36,9 +36,10 @@ from loggos.files.s3.errors import S3Error, translate
 from loggos.files.s3.forms import read_form
 from loggos.files.s3.sign_in import S3Authenticator
 from loggos.files.s3.signatures import access_denied
+from loggos.files.s3.virtual_hosts import USE_PATH_STYLE, VirtualHosts
 from loggos.files.service import FileService
 from loggos.node.metrics import Histogram
-from loggos.node.origin_check import OriginCheck
+from loggos.node.origin_check import OriginCheck, configured_names
 from loggos.security.grants import Operation
 
 logger = logging.getLogger(__name__)
@@ -86,6 +87,7 @@ class S3Server:
         self._store = ObjectStore(files)
         self._clock = files.env.clock
         self._origins = OriginCheck(files.context.config)
+        self._virtual_hosts = VirtualHosts(configured_names(files.context.config))
         self._serial = 0
         self.authenticator = S3Authenticator(files)
         self.calls = Counter[str]()
@@ -109,7 +111,7 @@ class S3Server:
                     headers += await self._cors_headers(call, request.method)
                 response = await self._serve(call, _find_route(call))
         except S3Error as error:
-            response = self._reject(error, request_id)
+            response = self._reject(self._with_addressing_advice(error, request), request_id)
         except FilesError as error:
             response = self._reject(translate(error, request.headers), request_id)
         except (FrameError, ClientDisconnected) as error:
@@ -123,6 +125,27 @@ class S3Server:
             response = self._reject(S3Error(500, "InternalError", "Internal error: report it with this node's log"), request_id)
         date = http_headers.date(self._clock.wall_ms() // 1000)
         return response._replace(headers=f"Date: {date}\r\n{headers}{_sandbox(response.content_type)}{response.headers}")
+
+    def _with_addressing_advice(self, error: S3Error, request: HttpRequest) -> S3Error:
+        """Explain the errors that a bucket in the host name causes before sign-in, without revealing whether it exists."""
+        suspects = self._virtual_hosts.suspects(request.headers)
+        if not suspects or error.code not in ("NotImplemented", "SignatureDoesNotMatch"):
+            return error
+        if error.code == "NotImplemented" and request.target.partition("?")[0] == "/":  # an operation on a bucket, without one
+            return suspects[0].error()
+        advice = f"If the host name {suspects[0].host} names the bucket, {USE_PATH_STYLE}"
+        return S3Error(error.status, error.code, f"{error.reason}. {advice}", **error.details)
+
+    async def _check_addressing(self, call: S3Call) -> None:
+        """Raise S3Error if the request names its bucket in the host name."""
+        if suspects := self._virtual_hosts.suspects(call.request.headers):
+            await self._files.read_barrier()  # The bucket may just have been created through another node.
+            for suspect in suspects:
+                if suspect.is_confirmed(call.bucket, self._has_bucket):
+                    raise suspect.error()
+
+    def _has_bucket(self, name: str) -> bool:
+        return self._files.machine.tree.resolve([name]).node is not None
 
     def _reject(self, error: S3Error, request_id: str) -> HttpResponse:
         self.errors[error.code] += 1
@@ -143,6 +166,7 @@ class S3Server:
                 call.who = await self.authenticator.authenticate(call.request)
                 if call.request.method in ("PUT", "POST"):
                     call.body = _open_body(call, route)
+            await self._check_addressing(call)
             if not call.who.is_verified:
                 await self._check_origin(call)
             return await _authorize_and_run(call, route)

@@ -1,0 +1,89 @@
+"""Requests that name their bucket in the host name, and path-style requests to host names that resemble them."""
+
+import pytest
+
+from loggos.files.s3.router import ROUTES
+from loggos.files.s3.virtual_hosts import VirtualHosts
+from tests.files.s3.kit import example_request, s3_story
+
+NAMES = ("n1", "S3.example.org.", "example.org", "files.s3.example.org", "*")
+BUCKETS = ("staging", "my.logs", "files", "photos")
+
+
+def named_bucket(host, path_bucket="photos", **headers):
+    suspects = VirtualHosts(NAMES).suspects({"host": host, **headers})
+    return next((each.bucket for each in suspects if each.is_confirmed(path_bucket, BUCKETS.__contains__)), None)
+
+
+@pytest.mark.parametrize(
+    ("host", "bucket"),
+    [
+        ("staging.localhost:9870", "staging"),
+        ("Staging.S3.example.org.:443", "staging"),
+        ("staging.example.org", "staging"),
+        ("my.logs.localhost", "my.logs"),
+        ("missing.s3.example.org", "missing"),
+        ("missing.n1", "missing"),
+        ("staging.10.0.0.1:9870", "staging"),
+        ("staging.s3.unknown.test", "staging"),
+        ("staging.node.internal", "staging"),
+    ],
+)
+def test_a_bucket_in_the_host_name_is_recognised(host, bucket):
+    assert named_bucket(host) == bucket
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        *("", "staging", "localhost:9870", "192.168.100.200:9870", "[::1]:9870", "[::ffff:100.100.100.100]"),
+        *("s3.example.org", "files.s3.example.org", "store.example.org", "store.localhost", "store.eu.unknown.test"),
+        *("files.unknown.test", "files.internal", "loggos.default.svc.cluster.local"),
+    ],
+)
+def test_other_host_names_are_path_style(host):
+    assert named_bucket(host) is None
+
+
+def test_a_host_may_be_named_after_the_bucket_that_it_serves():
+    assert named_bucket("files.eu.unknown.test", "files") is None
+    assert named_bucket("files.localhost", "files", via="1.1 cdn,1.1 loggos") is None
+    assert named_bucket("files.localhost", "files", via="1.1 cdn") == "files"
+
+
+@s3_story()
+async def test_every_operation_with_a_bucket_in_the_host_name_is_rejected_and_changes_nothing(play):
+    for bucket in ("/staging", "/empty"):
+        await play.ok("PUT", bucket)
+    await play.ok("PUT", "/box/key", b"original")
+    virtual = {"Host": "staging.localhost:9870"}
+    for route in ROUTES:
+        method, target, headers = example_request(route, "box")
+        _, slash, rest = target[1:].partition("/")
+        query = "?" * ("?" in target) + target.partition("?")[2]
+        # The keys box/key, empty and absent look like an object, a bucket and a bucket to create.
+        for each in (target, f"/empty{query}", f"/absent{query}") if slash and rest else (f"/{query}",):
+            reply = await play.s3(method, each, b"", headers | virtual)
+            assert reply.status >= 400, (route, each)
+            is_form = (method, each) in (("POST", "/empty"), ("POST", "/absent"))
+            assert method == "HEAD" or is_form or b"path-style" in reply.body, (route, each, reply.body)
+    assert (await play.s3("PUT", "/box/key", b"other", virtual)).error == (400, "InvalidRequest")
+    assert (await play.ok("GET", "/box/key")).body == b"original"
+    assert {"box", "empty", "absent"} & set((await play.ok("GET", "/")).all("Name")) == {"box", "empty"}
+    assert not (await play.ok("GET", "/box?uploads")).all("UploadId")
+    assert not (await play.ok("GET", "/staging")).all("Key")
+
+
+@s3_story()
+async def test_path_style_works_under_a_name_that_is_no_bucket(play):
+    for host in ("store.localhost", "box.internal", "box.node.internal", "10.1.2.3:80"):
+        await play.ok("PUT", "/box/key", host.encode(), {"Host": host})
+        assert (await play.ok("GET", "/box/key", headers={"Host": host})).body == host.encode()
+        assert (await play.s3("GET", "/box?policy", headers={"Host": host})).error == (501, "NotImplemented")
+
+
+@s3_story()
+async def test_an_unsigned_request_does_not_learn_whether_a_bucket_exists(play):
+    for name in ("box", "absent"):
+        reply = await play.s3("GET", "/a/b", headers={"Host": f"{name}.localhost", "Authorization": None})
+        assert reply.error == (403, "AccessDenied")
