@@ -1,6 +1,7 @@
 """Queries whose result could be wrong without any error. Links name the public bug reports that a test replays."""
 
 import asyncio
+import json
 from decimal import Decimal
 
 import pyarrow as pa
@@ -214,6 +215,45 @@ def test_results_equal_a_consumers_after_compaction(servers, client, rows):
     assert rows("SELECT partition, offset, key, n FROM latest.compacted ORDER BY ALL") == [r for r in expected if None not in r]
     sink(client, "compacted")
     assert rows("SELECT _topic_partition, _offset, decode(_key), n FROM tables.compacted ORDER BY ALL") == expected
+
+
+def test_a_json_key_reads_the_same_in_a_table_as_in_its_topic_or_the_query_warns(servers, client, session, warnings):
+    write(servers, "keyed", [{"n": 1}], key='{"id": 7, "name": "é"}')
+    write(servers, "keyed", [{"n": 2}])
+    sink(client, "keyed")
+    for use in ("{}->>'name'", "t.{}->'id'", "json_extract_string(t.{}, '$.id')", "{}::JSON", "CAST({} AS JSON)->>'id'"):
+        expected = session.table(f"SELECT {use.format('key')} AS v FROM topics.keyed t ORDER BY n").to_pydict()
+        assert expected["v"][0] is not None
+        assert session.table(f"SELECT {use.format('_key')} AS v FROM tables.keyed t ORDER BY n").to_pydict() == expected
+    query = "SELECT _key, decode(_key)->>'id' AS id FROM tables.keyed WHERE _key IS NOT NULL"
+    assert session.table(query).to_pylist() == [{"_key": '{"id": 7, "name": "é"}'.encode(), "id": "7"}]
+    assert not warnings
+    for query in (
+        "SELECT k->>'id' FROM (SELECT _key AS k FROM tables.keyed)",
+        "SELECT k->>'id' FROM (SELECT k: _key FROM tables.keyed)",
+        "SELECT any_value(_key)->>'id' FROM tables.keyed",
+        "SELECT coalesce(NULL, _key)->>'id' FROM tables.keyed",
+        "SELECT _key->>'id', decode(_key) FROM tables.keyed",
+    ):
+        session.table(query)
+        assert "give them decode(_key)" in warnings.pop(), query
+
+
+def test_a_query_warns_of_encoded_keys_and_of_keys_that_were_copied_undecoded(servers, client, session, warnings):
+    write(servers, "numbered", [{"n": 1}], key="text")
+    sink(client, "numbered")
+    with Kafka(servers) as kafka:
+        kafka_admin.alter(kafka, "numbered", None, {"loggos.schema": json.dumps({"key": {"format": "int"}})}, ())
+    write(servers, "numbered", [{"n": 2}], key=(7).to_bytes(4))
+    sink(client, "numbered")
+    session.table("SELECT count(DISTINCT _key), count(_key) FROM tables.numbered WHERE _key IS NOT NULL GROUP BY _key")
+    session.table("FROM tables.numbered")
+    assert not warnings
+    for use in ("_key = '7'", "_key->>'$'", "decode(_key)"):
+        session.table(f"SELECT {use} FROM tables.numbered")
+        assert "its value is in _decoded_key" in warnings.pop(), use
+    assert session.table("SELECT _decoded_key AS k FROM tables.numbered ORDER BY n").to_pydict() == {"k": [None, 7]}
+    assert "is NULL in some rows that have a key" in warnings.pop()
 
 
 def test_the_fields_of_a_wide_nested_record_are_typed(servers, rows):
