@@ -50,6 +50,7 @@ from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
 from loggos.operations.databases.archive_api import ArchiveApi
 from loggos.operations.databases.launch import DatabaseStep
+from loggos.operations.databases.shrinking import release_sole_primaries
 from loggos.operations.databases.switchover_api import SwitchoverApi
 from loggos.operations.workloads.archive_rights import ArchiveRights
 from loggos.operations.workloads.bucket_launch import BucketStep
@@ -135,6 +136,7 @@ class AgentProcess(NodeChild):
         certificates = CertificateApi(agent, self._certificates)
         self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
         databases = self._database_archives, SwitchoverApi(agent, self.databases)
+        agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         return [*history, *databases, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:

@@ -6,21 +6,19 @@ import os
 from collections.abc import Iterator
 from typing import Annotated, Final
 
-import msgspec
 from typer import Argument
 
 from loggos.base.errors import InputError
 from loggos.base.retrying import poll
 from loggos.base.sizes import format_size
-from loggos.cli.cluster_choice import managed_target
-from loggos.cli.connection import admin_addresses, fleet_client
+from loggos.cli.connection import fleet_client
 from loggos.cli.db_restore import delete_archive, restore
+from loggos.cli.db_views import find_database, list_databases, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.session import exec_command
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
-from loggos.client.admin_api import AdminClient
-from loggos.operations.databases.views import PAGE, DatabaseList, DatabaseView
+from loggos.operations.databases.views import DatabaseView
 
 SWITCHOVER_S: Final = 60.0
 FAILOVER_S: Final = 35.0
@@ -36,7 +34,7 @@ def ls(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) ->
 
     Example: loggos db ls
     """
-    listed = _list(_client(cluster))
+    listed = list_databases(status_client(cluster))
     if as_json:
         text.print_json(listed)
     elif listed.databases:
@@ -52,7 +50,7 @@ def show(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOpt
 
     Example: loggos db show notes.db
     """
-    view = _find(_client(cluster), name)
+    view = find_database(status_client(cluster), name)
     if as_json:
         text.print_json(view)
     else:
@@ -99,8 +97,8 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
 
     Example: loggos db switchover notes.db
     """
-    admin = _client(cluster)
-    view = _find(admin, name)
+    admin = status_client(cluster)
+    view = find_database(admin, name)
     former = view.primary
     if len(view.instances) == 1:
         raise CommandError(Situation.REJECTED, f"{name} has no standby: set `replicas = 3` in its fleet file, and apply it")
@@ -112,7 +110,7 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
 
     with fleet_client(cluster) as api:
         api.call_through_election("db.switchover", is_repeatable=False, name=name, primary=former.replica)
-    view = poll(lambda: _find(admin, name), SWITCHOVER_S, POLL_S, until=has_switched)
+    view = poll(lambda: find_database(admin, name), SWITCHOVER_S, POLL_S, until=has_switched)
     if view.primary is None or not has_switched(view):
         raise CommandError(Situation.NEGATIVE_RESULT, f"{name} is {view.state} after the switchover: see `loggos db show {name}`")
     if as_json:
@@ -125,33 +123,15 @@ db_app.command()(restore)
 db_app.command("delete-archive")(delete_archive)
 
 
-def _client(cluster: str) -> AdminClient:
-    target = managed_target(cluster)
-    return AdminClient(admin_addresses(target.hosts, target.profile), target.profile)
-
-
-def _list(admin: AdminClient) -> DatabaseList:
-    listed = msgspec.convert(admin.read_page(PAGE), DatabaseList)
-    text.warn_if_stale(listed.is_current)
-    return listed
-
-
-def _find(admin: AdminClient, name: str) -> DatabaseView:
-    for view in _list(admin).databases:
-        if view.name == name:
-            return view
-    raise Situation.NOT_FOUND.error(kind="database", name=text.one_line(name), command="loggos db ls")
-
-
 def _running(cluster: str, name: str) -> str:
     """Return the name if it is that of a database with a primary, for which this waits as long as a fail-over takes."""
-    admin = _client(cluster)
-    view = _find(admin, name)
+    admin = status_client(cluster)
+    view = find_database(admin, name)
     if view.state == "stopped":
         raise CommandError(Situation.REJECTED, f"{name} is stopped: apply its fleet file to start it")
     if view.primary is None:
         warn(f"{name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
-        if not poll(lambda: _find(admin, name).primary, FAILOVER_S, 1):
+        if not poll(lambda: find_database(admin, name).primary, FAILOVER_S, 1):
             raise CommandError(Situation.REJECTED, f"{name} has no primary: see `loggos fleet why {name}`")
     return name
 
@@ -183,5 +163,5 @@ def _lines(view: DatabaseView) -> Iterator[str]:
     ]
     if rows:
         yield from ("", *text.table(("replica", "node", "role", "state", "timeline", "lag"), rows))
-    for trouble in filter(None, (*view.waiting, view.failover_obstacle, archive.failure)):
+    for trouble in filter(None, (*view.waiting, view.failover_obstacle, *view.warnings, archive.failure)):
         yield from ("", text.wrapped(trouble, "! "))

@@ -10,6 +10,7 @@ import msgspec
 from typer import Argument, Option
 
 from loggos.cli.connection import fleet_client
+from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.rollout import ChangeOptions, await_rollout, require_success
 from loggos.cli.fleet.run import call_apply
@@ -55,9 +56,13 @@ def restore(
         if not options.detach:
             revisions = {each.name: each.revision for each in submission.workloads}
             require_success(await_rollout(api, revisions, options.timeout_s, options.as_json), revisions)
+    skipped = () if options.detach else find_database(status_client(options.cluster), spec.name).warnings
+    for sentence in skipped:
+        warn(sentence)
     short = spec.name.removeprefix(f"{spec.application}.")
     if options.as_json:
-        print(json.dumps({"name": spec.name, "source": name, "time_ms": time_ms or None, "warning": plan["warning"]}))
+        warning = ". ".join(filter(None, (plan["warning"], " ".join(skipped))))
+        print(json.dumps({"name": spec.name, "source": name, "time_ms": time_ms or None, "warning": warning}))
     elif not options.detach:
         print(f"\nLook at it with `loggos db psql {spec.name}`. To use it, rename the database in the fleet file")
         print(f'to [postgres.{short}], write uses = ["{short}"], and apply the file.')

@@ -2,13 +2,17 @@
 
 import gzip
 from datetime import datetime
+from types import SimpleNamespace
 
+import msgspec
 import pytest
+from kazoo.exceptions import NoNodeError
 
 from loggos.base.errors import InputError
 from loggos.cli.moments import parse_moment
 from loggos.fleet.postgres.archive import BaseBackup, has_gap, is_recoverable, needed_backups, reaches
-from loggos.fleet.postgres.generations import Generation, other_holders
+from loggos.fleet.postgres.generations import Generation, Generations, other_holders
+from loggos.fleet.postgres.programs import DatabaseError
 
 
 def ms(text):
@@ -89,6 +93,51 @@ def test_only_a_complete_base_backup_makes_up_for_a_gap():
 )
 def test_who_may_have_the_data(holders, volumes, others):
     assert other_holders(Generation(1, holders), 5, volumes) == others
+
+
+class Znodes(dict):
+    """What `Generations` needs of a ZooKeeper client."""
+
+    exists = dict.__contains__
+
+    def ensure_path(self, path):
+        self.setdefault(path, b"")
+
+    def get(self, path):
+        if path not in self:
+            raise NoNodeError
+        return self[path], SimpleNamespace(version=0)
+
+    def set(self, path, data, version):
+        self[path] = data
+
+
+def enter_beside_left_over_volumes(generation, sync):
+    """Replica 0 has the empty volume 5. The volumes 2 and 3 are those of the replicas 1 and 2, which are not wanted."""
+    values = {"/db/generation": generation} | ({"/db/1/sync": sync} if sync else {})
+    znodes = Znodes({path: msgspec.json.encode(value) for path, value in values.items()})
+    instance = SimpleNamespace(name="db", namespace="/db", volume_id=5, volume_ids=(5, 2, 3), left_over={2: 1, 3: 2})
+    return Generations(znodes, instance).enter(lambda: 0, is_copy=False)
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize(
+    ("generation", "sync"),
+    [
+        pytest.param(Generation(1, (1, 2, 3), founded=1), {"leader": "replica-0", "sync_standby": None}, id="it had shrunk"),
+        pytest.param(Generation(), None, id="it has never started"),
+        pytest.param(Generation(1, (2,)), None, id="another replica had begun to create it"),
+    ],
+)
+def test_outdated_volumes_of_a_larger_database_block_no_recovery(generation, sync):
+    assert enter_beside_left_over_volumes(generation, sync) == Generation(generation.number + 1, (5,), generation.founded)
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("sync", [{"leader": "replica-2"}, {"leader": "replica-0", "sync_standby": "replica-2"}, None])
+def test_a_left_over_volume_that_may_have_the_latest_commits_is_not_passed_over(sync):
+    with pytest.raises(DatabaseError, match=r"replicas = 3 .* `loggos volume rm db --start-empty`"):
+        enter_beside_left_over_volumes(Generation(1, (1, 2, 3), founded=1), sync)
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,13 @@
 
 import json
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
+from loggos.client.cluster import connect
+from loggos.fleet.workloads import WorkloadSpec
+from loggos.security.profile import load_profile
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
@@ -25,6 +30,18 @@ def test_a_dump_goes_out_and_in_and_a_script_stops_at_its_first_error(fleet):
     dump = fleet.cli("db", "dump", "shop.db").stdout
     script = f"DROP TABLE t;\n{dump}\nSELECT user, min(v), count(*) FROM public.t;"
     assert fleet.cli("db", "psql", "shop.db", "--", "-Atq1", input=script).stdout.strip() == "app|é1|50000"
+
+
+def test_the_clients_have_the_version_of_the_data_and_not_the_newest(fleet):
+    path = "/loggos/postgres/shop.db/version"
+    with connect(fleet.hosts, profile=load_profile(fleet.cluster.profile)) as cluster:
+        version, _ = cluster.kazoo.get(path)
+        cluster.kazoo.set(path, b"13")  # which Loggos finds on no machine
+        try:
+            done = fleet.cli("db", "dump", "shop.db", check=False)
+        finally:
+            cluster.kazoo.set(path, version)
+    assert done.returncode and "no PostgreSQL 13" in " ".join(done.stderr.split()), done.stderr
 
 
 @pytest.mark.parametrize(
@@ -69,3 +86,35 @@ def test_a_misspelt_reference_gets_a_warning(fleet, tmp_path):
     (tmp_path / "fleet.toml").write_text(SHOP.replace("shop", "blog").replace("[defaults]", f"[defaults]\n{env}"))
     warnings = " ".join(fleet.cli("fleet", "apply", "--dry-run", cwd=tmp_path).stderr.split())
     assert warnings.count("is unknown") == 1 and "did you mean DB_ADDRESS?" in warnings, warnings
+
+
+def sql(fleet, name, script):
+    return fleet.cli("db", "psql", name, "--", "-Atq", input=script).stdout.split()
+
+
+def warnings_of(fleet, name):
+    return json.loads(fleet.cli("db", "show", name, "--json").stdout)["warnings"]
+
+
+def test_an_extension_that_cannot_be_created_is_reported_and_stops_nothing(fleet, tmp_path):
+    sql(fleet, "shop.db", "CREATE FUNCTION uuid_nil() RETURNS int RETURN 0; CREATE TABLE orders AS SELECT 42")
+    apply(fleet, tmp_path, SHOP + 'extensions = ["uuid-ossp", "pageinspect"]')
+    (warning,) = wait_for(lambda: warnings_of(fleet, "shop.db"), poll_s=1)
+    assert '"uuid-ossp" cannot be created: function "uuid_nil" already exists' in warning
+    assert warning in " ".join(fleet.cli("db", "restore", "shop.db", "--as", "copy").stderr.split())
+    script = "TABLE orders; SELECT extname FROM pg_extension ORDER BY 1; DROP FUNCTION uuid_nil"
+    assert sql(fleet, "shop.copy", script) == ["42", "pageinspect", "plpgsql"]
+    wait_for(lambda: not warnings_of(fleet, "shop.copy"), "the next attempt at the extension", poll_s=2)
+    fleet.stop("shop.copy")
+
+
+@pytest.mark.full
+def test_a_database_recovers_and_restarts_on_a_machine_that_lacks_its_extensions(fleet):
+    sql(fleet, "shop.db", "CREATE TABLE kept AS SELECT 7")
+    spec = msgspec.convert(fleet.call("db.plan_restore", timeout_s=120, name="shop.db", copy="bare")["spec"], WorkloadSpec)
+    postgres = replace(spec.postgres, extensions=("absent",), settings=(("shared_preload_libraries", "gone"),))
+    fleet.apply(replace(spec, postgres=postgres))
+    fleet.ready("shop.bare")
+    fleet.cli("fleet", "restart", "shop.bare")
+    assert sql(fleet, "shop.bare", "TABLE kept") == ["7"]
+    assert [each.split('"')[1] for each in warnings_of(fleet, "shop.bare")] == ["absent", "gone"]

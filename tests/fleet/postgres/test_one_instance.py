@@ -6,7 +6,6 @@ import psycopg
 import pytest
 
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
-from tests.fleet.postgres.test_recovery import Primary
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
 
@@ -93,6 +92,7 @@ def test_changed_settings_take_effect(fleet, folder):
     [
         ('settings = { work_mem = "much" }', '"much"'),
         ('settings = { shared_preload_libraries = "absent" }', '"absent"'),
+        ('extensions = ["absent"]', '"absent"'),
     ],
 )
 def test_a_bad_change_is_reverted(fleet, folder, line, reason):
@@ -109,25 +109,6 @@ def test_data_and_passwords_outlive_the_application(fleet, folder):
     wait_for(lambda: "shop" not in fleet.cli("fleet", "apps").stdout)
     apply(fleet, folder, FIRST)
     assert query(url_of(fleet), "TABLE born") == born
-
-
-def await_strictness(server, is_strict):
-    wait_for(lambda: server.api("/config")["synchronous_mode_strict"] == is_strict, poll_s=0.5)
-
-
-@pytest.mark.full
-def test_a_database_grows_and_shrinks(tmp_path):
-    with running_fleet(3) as fleet:
-        apply(fleet, tmp_path, BASE)
-        for replicas in 3, 1:
-            apply(fleet, tmp_path, f"{BASE}replicas = {replicas}")
-            query(url_of(fleet), "INSERT INTO born SELECT now()")
-            assert bool(setting(fleet, "synchronous_standby_names")) == (replicas > 1)
-            server = Primary(fleet, "shop.db").server
-            await_strictness(server, replicas > 1)
-            server.api("/config", {"synchronous_mode_strict": replicas == 1}, method="PATCH")  # as a late former revision would
-            await_strictness(server, replicas > 1)
-        assert len(query(url_of(fleet), "TABLE born")) == 3
 
 
 @pytest.mark.full

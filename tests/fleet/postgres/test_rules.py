@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,11 @@ from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.applications import ChangeSecrets, Deploy, StopApplication
 from loggos.fleet.commands import ConfirmVolumes, RemoveSecret, Scale, SeedDatabase, SetSecret
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.postgres.programs import DatabaseError, find_programs, require_modules
+from loggos.fleet.postgres.configuration import shared_configuration
+from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.modules import module_warnings, with_installed_modules
+from loggos.fleet.postgres.programs import DatabaseError, find_programs
+from loggos.operations.databases.shrinking import sole_primaries
 from tests.fleet.machine.test_releases import Shop, shop
 from tests.fleet.postgres.commits import Commit, longest_pause_s, violations
 from tests.fleet.postgres.kit import SHOP, needs_postgres
@@ -26,6 +31,11 @@ SEED = ".postgres.shop.db"
 
 def database(keys="", file=SHOP):
     return parse_fleet_file(file + keys, Path("fleet.toml")).specs[-1]
+
+
+def instance(keys):
+    spec = database(keys)
+    return Instance(spec.name, spec.postgres, 0, spec.count, 512, 1_024, {}, is_secured=False)
 
 
 def simulated(keys):
@@ -96,11 +106,37 @@ def test_a_missing_version_names_its_package(tmp_path):
 
 
 @needs_postgres
-def test_a_missing_extension_is_named():
-    require_modules(find_programs(), ["plpgsql"], {"shared_preload_libraries": "plpgsql, $libdir/plpgsql"})
-    for extensions, libraries in (["absent"], ""), ([], "plpgsql, absent"):
+def test_a_missing_extension_is_refused_if_it_is_added_and_else_reported():
+    def installed(keys, added=()):
+        return with_installed_modules(replace(instance(keys), added_modules=added))
+
+    present = 'extensions = ["plpgsql"]\nsettings = { shared_preload_libraries = "plpgsql, $libdir/plpgsql" }'
+    assert installed(present, ("plpgsql",)).postgres == database(present).postgres
+    libraries = 'settings = { shared_preload_libraries = "plpgsql, absent" }'
+    for keys in 'extensions = ["absent"]', libraries, libraries.replace("shared", "session"):
         with pytest.raises(DatabaseError, match='"absent"'):
-            require_modules(find_programs(), extensions, {"shared_preload_libraries": libraries})
+            installed(keys, ("absent",))
+        (warning,) = module_warnings(installed(keys), {})
+        assert '"absent" is not installed' in warning
+    assert installed(libraries).postgres.settings == (("shared_preload_libraries", "plpgsql"),)
+
+
+@pytest.mark.parametrize(("replicas", "before", "after"), [(1, None, False), (2, None, True), (1, True, True), (3, False, False)])
+def test_an_instance_decides_whether_commits_need_a_standby_only_for_a_fresh_generation(replicas, before, after):
+    key = "synchronous_mode_strict"
+    assert shared_configuration(instance(f"replicas = {replicas}"), {} if before is None else {key: before})[key] == after
+
+
+@pytest.mark.parametrize(("before", "after"), list(permutations((1, 2, 3), 2)))
+def test_only_the_primary_of_one_wanted_replica_may_commit_alone(before, after):
+    world = Shop()
+    for replicas in before, after:
+        world.settle(Deploy((*shop(), simulated(f"replicas = {replicas}"))))
+    fleet = world.machine
+    for task in world.serving("shop.db"):
+        assert not sole_primaries(fleet, task.node)
+        fleet.tasks.put(replace(task, is_primary=True))
+        assert bool(sole_primaries(fleet, task.node)) == (after == 1)
 
 
 def test_releases_leave_a_database_alone(world):

@@ -42,6 +42,7 @@ def tree_of(znodes):
         ({"10/members/replica-2": STANDBY | {"replay_lsn": 1}}, "ready", ["database_lag"]),
         ({"10/members/replica-2": STANDBY | {"replication_state": ""}}, "degraded", ["database_lag"]),
         ({"archive": {"failure": "the bucket is full"}}, "ready", ["database_archive_failing"]),
+        ({"warnings": ['The extension "vector" is not installed.']}, "ready", ["database_extension_missing"]),
     ],
 )
 def test_the_znodes_decide_the_state_and_the_problems(change, state, kinds):

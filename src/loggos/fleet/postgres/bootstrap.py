@@ -14,11 +14,13 @@ from msgspec.structs import replace
 
 from loggos.fleet.buckets import archive_bucket
 from loggos.fleet.postgres.archive import Archive
-from loggos.fleet.postgres.archive_status import ArchiveStatus
+from loggos.fleet.postgres.archive_status import STATUS_ZNODE
 from loggos.fleet.postgres.base_backups import status_of
+from loggos.fleet.postgres.configuration import tunable_settings
 from loggos.fleet.postgres.generations import Generation, Generations
 from loggos.fleet.postgres.instance import Instance
-from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER
+from loggos.fleet.postgres.modules import create_extensions, module_warnings, modules_of, with_installed_modules
+from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, WARNINGS_ZNODE
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.recovery import recover, running
 
@@ -31,14 +33,19 @@ _LOCALE: Final = ("--locale=C", f"--lc-ctype={'en_US' if sys.platform == 'darwin
 logger = logging.getLogger("loggos.fleet.postgres")
 
 
-def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[ArchiveStatus], None]) -> Instance:
-    """Return the instance with its scope, once it has data or Patroni can clone a primary. Raises DatabaseError."""
-    generations = Generations(zookeeper, instance.namespace, instance.volume_id, instance.volume_ids)
+def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[str, object], None]) -> Instance:
+    """Return the instance with its scope, once it has data or Patroni can clone a primary. Raises DatabaseError.
+
+    `publish` writes a value to a znode of the database. In a recovery, the result has no `added_modules`, so none is required.
+    """
+    generations = Generations(zookeeper, instance)
     label = instance.volume / "generation"
     if any(instance.data.glob("*")):
         if not generations.hold(int(label.read_text())):
-            raise DatabaseError("the database was recovered without this volume: delete it with `loggos volume rm --start-empty`")
-        return replace(instance, scope=label.read_text())
+            remedy = f"delete it with `loggos volume rm {instance.name}/{instance.replica} --start-empty`"
+            raise DatabaseError(f"the database was recovered without this volume: {remedy}")
+        added = () if instance.is_first_rollout else instance.added_modules  # which may be a recovery that was interrupted
+        return replace(instance, scope=label.read_text(), added_modules=added)
     archive = Archive(archive_bucket(instance.name))
     generation = generations.enter(archive.last_generation, is_copy=bool(instance.postgres.restore_from))
     instance = replace(instance, scope=str(generation.number))
@@ -47,19 +54,23 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[A
     staging = instance.volume / "staging"
     shutil.rmtree(staging, ignore_errors=True)
     if generation.holders != (instance.volume_id,):
-        return instance
+        is_recovered = generation.number > 1 or instance.postgres.restore_from
+        return replace(instance, added_modules=()) if is_recovered else instance
     instance = _fill(instance, generation, archive, staging)
     set_passwords(instance, staging)
     logger.warning("taking the first base backup of generation %d", generation.number)
     with running(instance, staging, {}):  # So a generation that has accepted a commit can always be recovered.
         # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
-        instance.server.sql(extension_statements(instance), timeout_s=600)
+        failures = create_extensions(instance.server, instance.postgres.extensions)
+        if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
+            raise DatabaseError(module_warnings(instance, required)[0])
         archive.back_up(generation.number, instance.server.libpq("postgres"))
     if not zookeeper.retry(generations.hold, generation.number):
         raise DatabaseError("another replica has created the database meanwhile")
     staging.rename(instance.data)
     _sync(instance.volume)
-    publish(status_of(archive.backups()))
+    publish(WARNINGS_ZNODE, module_warnings(instance, failures))
+    publish(STATUS_ZNODE, status_of(archive.backups()))
     return instance
 
 
@@ -68,10 +79,10 @@ def _fill(instance: Instance, generation: Generation, archive: Archive, director
     backups = archive.backups()
     postgres = instance.postgres
     if backups and backups[-1].generation >= generation.founded:
-        return recover(instance, archive, backups, directory, 0)
+        return recover(replace(instance, added_modules=()), archive, backups, directory, 0)
     if postgres.restore_from and not generation.founded:
         source = Archive(archive_bucket(postgres.restore_from))
-        return recover(instance, source, source.backups(), directory, postgres.restore_ms)
+        return recover(replace(instance, added_modules=()), source, source.backups(), directory, postgres.restore_ms)
     if generation.founded:
         raise DatabaseError(
             f"no volume has the data, and /{archive.bucket}/{generation.founded} has no base backup: bring that folder back "
@@ -79,8 +90,19 @@ def _fill(instance: Instance, generation: Generation, archive: Archive, director
         )
     if generation.is_copy:
         raise DatabaseError("a fleet file was applied before this copy was complete: run `loggos db restore` again")
+    instance = checked(replace(instance, added_modules=modules_of(instance.postgres)))
     initialize(instance, directory)
     return instance
+
+
+def checked(instance: Instance) -> Instance:
+    """Return the instance as its machine can run it, once its major version is known. Raises DatabaseError.
+
+    PostgreSQL rejects a bad setting here, which Patroni would drop with only a warning.
+    """
+    options = [f"--{name}={value}" for name, value in tunable_settings(instance).items()]
+    run([instance.bin / "postgres", "-C", "port", "-D", ".", f"--config_file={os.devnull}", *options])
+    return with_installed_modules(instance)
 
 
 def _sync(*paths: Path) -> None:
@@ -102,12 +124,6 @@ def set_passwords(instance: Instance, directory: Path) -> None:
     """Give the roles in a stopped data directory this database's passwords. Raises DatabaseError."""
     lines = (f"ALTER ROLE {role} PASSWORD '{instance.passwords[role]}';\n" for role in (SUPERUSER, REPLICATOR, OWNER))
     _run_offline(instance, directory, "postgres", "".join(lines))
-
-
-def extension_statements(instance: Instance) -> str:
-    """Return the SQL that creates the missing extensions."""
-    lines = (f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n' for name in instance.postgres.extensions)
-    return "SET search_path = public;\n" + "".join(lines)
 
 
 def _run_offline(instance: Instance, directory: Path, database: str, lines: str) -> None:

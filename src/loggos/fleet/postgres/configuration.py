@@ -66,7 +66,8 @@ def shared_configuration(instance: Instance, before: Mapping[str, Any]) -> dict[
         # Not "quorum": a primary whose Patroni hangs could then commit through one standby while the other is promoted.
         "synchronous_mode": True,
         # A database that grows keeps writing while its first standby is cloned. That standby then sets this (upkeep.py).
-        "synchronous_mode_strict": instance.replicas > 1 and before.get("synchronous_mode_strict", True),
+        # Only an agent clears it (operations/databases/shrinking.py), because `replicas` may be outdated here.
+        "synchronous_mode_strict": before.get("synchronous_mode_strict", instance.replicas > 1),
         "maximum_lag_on_failover": 1 << 50,  # what a synchronous standby lacks was never acknowledged
         "postgresql": {"parameters": {name: settings[name] for name in SHARED_SETTINGS if name in settings}},
     }

@@ -19,15 +19,19 @@ class Instance(msgspec.Struct, frozen=True):
     name: str
     postgres: Postgres
     replica: int
-    replicas: int
+    replicas: int  # at the task's launch; a change restarts no instance
     memory_mib: int
     size_mib: int
     passwords: dict[str, str]
     is_secured: bool
     volume_id: int = 0
     volume_ids: tuple[int, ...] = ()  # of all replicas, without those that are lost or deleted
-    version: int = 0  # the launcher determines this and the next
+    left_over: dict[int, int] = {}  # the replica of each of these volumes that the database has too few replicas to use
+    added_modules: tuple[str, ...] = ()  # those that the database has not run with yet (modules.py)
+    is_first_rollout: bool = False  # so no earlier revision could take over if this one fails
+    version: int = 0  # the launcher determines this and the rest
     scope: str = "1"
+    missing_modules: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"Instance({self.name!r}, {self.replica})"
@@ -72,4 +76,5 @@ class Instance(msgspec.Struct, frozen=True):
             int(os.environ[f"PORT_{names.API_PORT.upper()}"]),
             os.path.join(os.environ["LOGGOS_SECRETS"], names.authority_file(self.name)),
             self.passwords,
+            self.version,
         )

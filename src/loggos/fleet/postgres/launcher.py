@@ -24,13 +24,15 @@ from msgspec.structs import replace
 from loggos.base.errors import LoggosError
 from loggos.fleet.buckets import archive_bucket
 from loggos.fleet.postgres.archive import Archive
-from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus
+from loggos.fleet.postgres.archive_status import STATUS_ZNODE
 from loggos.fleet.postgres.base_backups import BaseBackups
-from loggos.fleet.postgres.bootstrap import ensure_data
-from loggos.fleet.postgres.configuration import local_configuration, shared_configuration, tunable_settings
+from loggos.fleet.postgres.bootstrap import checked, ensure_data
+from loggos.fleet.postgres.configuration import local_configuration, shared_configuration
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.modules import Extensions
+from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE
 from loggos.fleet.postgres.postmaster import remove_stale_lock
-from loggos.fleet.postgres.programs import DatabaseError, require_modules, run
+from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.rules import version_change_problem
 from loggos.fleet.postgres.upkeep import Upkeep
 from loggos.security.kazoo_tls import kazoo_options
@@ -50,14 +52,14 @@ def main() -> int:
     profile = load_profile(os.environ["LOGGOS_PROFILE"]) if instance.is_secured else None
     _discard_partial_clone(instance.data)
     remove_stale_lock(instance.data)
-    publish_status = partial(_publish_status, instance.namespace, profile)
+    publish = partial(_publish_value, instance.namespace, profile)
     with connected(profile) as zookeeper:
         instance = _with_version(instance, zookeeper)
-        _check_settings(instance)
-        instance = _with_version(ensure_data(instance, zookeeper, publish_status), zookeeper)
+        instance = checked(_with_version(ensure_data(instance, zookeeper, publish), zookeeper))
         _publish(instance, zookeeper)
-    BaseBackups(instance, Archive(archive_bucket(instance.name)), publish_status).start()
-    return _supervise(instance, _start_patroni(instance, profile))
+    BaseBackups(instance, Archive(archive_bucket(instance.name)), partial(publish, STATUS_ZNODE)).start()
+    upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
+    return _supervise(instance, upkeep, _start_patroni(instance, profile))
 
 
 @contextmanager
@@ -92,31 +94,24 @@ def _discard_partial_clone(data: Path) -> None:
 def _with_version(instance: Instance, zookeeper: KazooClient) -> Instance:
     """Choose the major version of the database's data, whatever else has been installed since."""
     own = instance.data / "PG_VERSION"
-    present = int(own.read_bytes() if own.exists() else _read(zookeeper, f"{instance.namespace}/version") or 0)
+    present = int(own.read_bytes() if own.exists() else _read(zookeeper, f"{instance.namespace}/{VERSION_ZNODE}") or 0)
     if problem := version_change_problem(present, instance.postgres.version):
         raise DatabaseError(f"{instance.name}: {problem}")
     return replace(instance, version=present or instance.postgres.version)
 
 
-def _check_settings(instance: Instance) -> None:
-    """Let PostgreSQL reject a bad setting, which Patroni would drop with only a warning."""
-    options = [f"--{name}={value}" for name, value in tunable_settings(instance).items()]
-    run([instance.bin / "postgres", "-C", "port", "-D", ".", f"--config_file={os.devnull}", *options])
-    require_modules(instance.bin, instance.postgres.extensions, dict(instance.postgres.settings))
-
-
 def _publish(instance: Instance, zookeeper: KazooClient) -> None:
     if (version := instance.data / "PG_VERSION").exists():
-        _write(zookeeper, f"{instance.namespace}/version", version.read_bytes())
+        _write(zookeeper, f"{instance.namespace}/{VERSION_ZNODE}", version.read_bytes())
     path = f"{instance.namespace}/{instance.scope}/config"
     before = json.loads(_read(zookeeper, path) or "{}")
     if (after := shared_configuration(instance, before)) != before:
         _write(zookeeper, path, json.dumps(after).encode())
 
 
-def _publish_status(namespace: str, profile: Profile | None, status: ArchiveStatus) -> None:
+def _publish_value(namespace: str, profile: Profile | None, znode: str, value: object) -> None:
     with connected(profile) as zookeeper:
-        _write(zookeeper, f"{namespace}/{STATUS_ZNODE}", msgspec.json.encode(status))
+        _write(zookeeper, f"{namespace}/{znode}", msgspec.json.encode(value))
 
 
 def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Popen[bytes]:
@@ -131,8 +126,7 @@ def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Po
     return subprocess.Popen([sys.executable, "-m", "patroni", _CONFIGURATION], env=variables)
 
 
-def _supervise(instance: Instance, patroni: subprocess.Popen[bytes]) -> int:
-    upkeep = Upkeep(instance)
+def _supervise(instance: Instance, upkeep: Upkeep, patroni: subprocess.Popen[bytes]) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         while patroni.poll() is None:

@@ -10,6 +10,9 @@ API_USER: Final = "patroni"
 API_PORT: Final = "patroni"
 VOLUME: Final = "data"
 SEED_PREFIX: Final = ".postgres."  # before a database's name. No user can set such a secret, and no application owns it
+# Znodes below a database's namespace.
+VERSION_ZNODE: Final = "version"  # the major version of its data
+WARNINGS_ZNODE: Final = "warnings"  # a JSON list with a sentence for each module that its primary runs without
 # Files in an instance's $LOGGOS_SECRETS.
 INSTANCE_FILE: Final = ".instance.json"
 CERTIFICATE_FILE: Final = ".instance.pem"

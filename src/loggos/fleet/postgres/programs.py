@@ -56,15 +56,3 @@ def find_programs(version: int = 0, root: Path = Path("/")) -> Path:
         f"this machine has no PostgreSQL {version or f'{VERSION_MIN} or later'}{others}: "
         f"run `apt install {debian}` or `dnf install {fedora}` on every node"
     )
-
-
-def require_modules(programs: Path, extensions: Sequence[str], settings: Mapping[str, str]) -> None:
-    """Raise DatabaseError if an extension or a preloaded library is missing. Without pg_config, PostgreSQL finds out later."""
-    if not (programs / "pg_config").exists() or settings.keys() & {"dynamic_library_path", "extension_control_path"}:
-        return
-    shared, libraries = map(Path, run([programs / "pg_config", "--sharedir", "--pkglibdir"]).splitlines())
-    preloaded = (name.strip() for name in settings.get("shared_preload_libraries", "").split(","))
-    missing = [name for name in extensions if not (shared / f"extension/{name}.control").exists()]
-    missing += [name for name in preloaded if name.isidentifier() and not any(libraries.glob(f"{name}.*"))]
-    if missing:
-        raise DatabaseError(f'this machine\'s PostgreSQL has no extension "{missing[0]}": install its package on every node')

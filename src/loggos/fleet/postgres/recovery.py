@@ -21,6 +21,7 @@ from loggos.fleet.postgres.archive import SPOOL, Archive, BaseBackup, last_error
 from loggos.fleet.postgres.archive_status import utc_text
 from loggos.fleet.postgres.configuration import parameters
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.modules import with_installed_modules
 from loggos.fleet.postgres.names import SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError
 from loggos.fleet.postgres.rules import version_change_problem
@@ -55,7 +56,7 @@ def _recover_from(instance: Instance, archive: Archive, backup: BaseBackup, dire
     version = int((directory / "PG_VERSION").read_text())
     if problem := version_change_problem(version, instance.postgres.version):
         raise DatabaseError(problem)
-    instance = replace(instance, version=version)
+    instance = with_installed_modules(replace(instance, version=version))
     _replay(instance, directory, *archive.prepare_replay(backup.generation, directory), until_ms)
     shutil.rmtree(directory / SPOOL)
     return instance

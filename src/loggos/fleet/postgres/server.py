@@ -11,18 +11,19 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from loggos.fleet.postgres.names import API_USER, DATABASE, SUPERUSER
-from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
+from loggos.fleet.postgres.programs import DatabaseError, find_programs, installed_versions, run
 
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """An instance's addresses, the path of its CA's certificate, and its passwords by role."""
+    """An instance's addresses, the path of its CA's certificate, its passwords by role, and its major version."""
 
     host: str
     port: int
     api_port: int
     authority: str
     passwords: Mapping[str, str] = field(repr=False)
+    version: int = 0
 
     def libpq(self, database: str = DATABASE) -> dict[str, str]:
         """Return the variables with which PostgreSQL's programs sign in as the superuser."""
@@ -41,7 +42,9 @@ class Server:
 
     def sql(self, text: str, timeout_s: float = 10, database: str = DATABASE) -> str:
         """Run statements, and return their rows as lines with "|" between the values. Raises DatabaseError."""
-        return run([find_programs() / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], text, self.libpq(database), timeout_s)
+        # Any node's agent may call this for a backup, which must not fail because that node has only another version.
+        programs = installed_versions().get(self.version) or find_programs()
+        return run([programs / "psql", "-XAtqw", "--set=ON_ERROR_STOP=1"], text, self.libpq(database), timeout_s)
 
     def api(self, path: str, body: object = None, timeout_s: float = 5, method: str = "") -> Any:
         """Call Patroni, with POST if there is a body, and return its JSON or text. Raises DatabaseError."""

@@ -11,9 +11,9 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from loggos.fleet.postgres.archive import SEGMENT_BYTES
-from loggos.fleet.postgres.bootstrap import extension_statements
 from loggos.fleet.postgres.configuration import shared_configuration
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.modules import Extensions
 from loggos.fleet.postgres.names import member_name
 from loggos.fleet.postgres.postmaster import hasten_shutdown, kill_orphans
 from loggos.fleet.postgres.programs import DatabaseError
@@ -27,26 +27,15 @@ HANDOVER_S: Final = 10  # for which a stopping primary waits until a standby is 
 _OLDEST_SEGMENT: Final = "SELECT min(right(name, 16)) FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"
 
 
-def wanted_strictness(replicas: int, status: dict[str, Any]) -> bool | None:
-    """Return whether commits must wait for a standby, given an instance's revision and status, or None if it has no say.
-
-    While a database grows or shrinks, its instances have different revisions. They cannot disagree for long, because a standby
-    that streams is one that its primary lists.
-    """
-    if replicas > 1:
-        return True if status.get("replication_state") == "streaming" else None
-    return False if status["role"] == "primary" and not status.get("replication") else None
-
-
 class Upkeep:
     """The launcher calls `check` periodically, and `hand_over` once."""
 
-    def __init__(self, instance: Instance) -> None:
+    def __init__(self, instance: Instance, extensions: Extensions) -> None:
         self._instance = instance
         self._server = instance.server
         self._has_run = False
         self._failed_starts = 0
-        self._lacks_extensions = bool(instance.postgres.extensions)
+        self._extensions = extensions
         self._has_restarted = False
         self._position = 0
         self._limits_position = 0
@@ -84,24 +73,18 @@ class Upkeep:
         if self._stalled_checks >= STALLED_CHECKS:
             self._stalled_checks = 0
             self._clone_if_left_behind()
-        self._adjust_strictness(status)
+        if is_streaming and not self._saved_strictness():  # a database that has a standby must not commit without one
+            self._server.api("/config", {"synchronous_mode_strict": True}, method="PATCH")
         if status.get("pending_restart") and not self._has_restarted:
             self._restart_for_lower_limits(is_primary)
-        if is_primary and self._lacks_extensions:
-            self._server.sql(extension_statements(self._instance), timeout_s=60)
-            self._lacks_extensions = False
+        self._extensions.check(is_primary=is_primary)
 
-    def _adjust_strictness(self, status: dict[str, Any]) -> None:
-        wanted = wanted_strictness(self._instance.replicas, status)
-        if wanted is not None and wanted != self._saved_strictness():
-            self._server.api("/config", {"synchronous_mode_strict": wanted}, method="PATCH")
-
-    def _saved_strictness(self) -> bool | None:
+    def _saved_strictness(self) -> bool:
         """Read Patroni's copy of the shared configuration, which spares a request in each check."""
         try:
             return bool(json.loads((self._instance.data / "patroni.dynamic.json").read_bytes())["synchronous_mode_strict"])
         except (OSError, ValueError, KeyError):
-            return None
+            return False
 
     def _primary(self) -> Server:
         for member in self._server.api("/cluster")["members"]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -23,10 +24,9 @@ from loggos.fleet.table_rows import VolumeState
 from loggos.fleet.validation import NAME_RULE, is_name
 from loggos.fleet.workloads import WorkloadSpec, scoped
 from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.operations.databases.znodes import data_version, published, with_znodes
 
 if TYPE_CHECKING:
-    from kazoo.client import KazooClient
-
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.api.workloads import Submit
     from loggos.operations.databases.launch import DatabaseStep
@@ -104,19 +104,15 @@ class ArchiveApi:
             if spec.postgres and spec.postgres.version and self._has_volumes(spec.name):
                 require(self._agent.access, call, FleetRight.SUBMIT, spec.name)
                 with suppress(ApiError):  # an instance checks it too, but only after its predecessor has stopped
-                    present = int(await self._published(spec.name, "version") or 0)
+                    present = await data_version(self._agent, spec.name)
                     if problem := version_change_problem(present, spec.postgres.version):
                         return Submission(refusals=(Refusal(spec.name, "version", problem),))
         submission: Submission = await route.handler(call, arguments)
         return submission
 
-    async def _published(self, name: str, znode: str) -> bytes:
-        path = f"{namespace_of(name)}/{znode}"
-        return await self._with_znodes(lambda znodes: znodes.exists(path) and znodes.get(path)[0]) or b""
-
     async def status(self, name: str) -> ArchiveStatus:
         """Return what a database has last published about its archive. Raises ApiError."""
-        data = await self._published(self._spec(name).name, STATUS_ZNODE)
+        data = await published(self._agent, self._spec(name).name, STATUS_ZNODE)
         return msgspec.json.decode(data or b"{}", type=ArchiveStatus)
 
     async def flush(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
@@ -132,6 +128,7 @@ class ArchiveApi:
                 try:
                     server = await self._databases.server(task)
                     if await asyncio.to_thread(server.is_primary):
+                        server = dataclasses.replace(server, version=await data_version(self._agent, name))
                         await asyncio.to_thread(server.sql, _FLUSH, ARCHIVING_S + 10, "postgres")
                         generation = await asyncio.to_thread(server.sql, "SHOW cluster_name", database="postgres")
                         if await self._is_recoverable(name, int(generation)):
@@ -155,7 +152,7 @@ class ArchiveApi:
     async def _founded(self, name: str) -> int:
         from loggos.fleet.postgres.generations import Generation
 
-        return msgspec.json.decode(await self._published(name, "generation") or b"{}", type=Generation).founded
+        return msgspec.json.decode(await published(self._agent, name, "generation") or b"{}", type=Generation).founded
 
     async def _check_stopped(self, name: str) -> None:
         """Compare the archive with the primary's last LSN, which Patroni records in each loop and at shutdown."""
@@ -166,7 +163,7 @@ class ArchiveApi:
             remedy = f"save what is left with `loggos db restore`, and then run `loggos db delete-archive {name}`"
         if not await self._is_recoverable(name, generation):
             raise _GapError(f"it is stopped, and its archive has a gap: {remedy}", 409)
-        lsn = msgspec.json.decode(await self._published(name, f"{generation}/status") or b"{}").get("optime", 0)
+        lsn = msgspec.json.decode(await published(self._agent, name, f"{generation}/status") or b"{}").get("optime", 0)
         if not await self._with_files(lambda files: reaches(files.keys_below(archive_bucket(name), str(generation)), lsn)):
             raise ApiError(f"it is stopped, and its last WAL was not archived: {remedy}", 409)
 
@@ -214,7 +211,7 @@ class ArchiveApi:
         if is_running or self._has_volumes(name):
             raise InputError(f"{name} still needs its archive: run `loggos fleet stop {name}` and `loggos volume rm {name}`")
         # In this order, an interrupted deletion can be repeated.
-        await self._with_znodes(lambda znodes: znodes.delete(namespace_of(name), recursive=True))
+        await with_znodes(self._agent, lambda znodes: znodes.delete(namespace_of(name), recursive=True))
         await self._with_files(lambda files: files.delete_bucket(archive_bucket(name)))
         self._agent.access.record_administration(call.principal, "delete archive", call.client, database=name)
 
@@ -236,24 +233,6 @@ class ArchiveApi:
             return await self._store.in_thread(work, is_transfer=False)
         except (LoggosError, OSError) as error:
             raise ApiError(f"the archives in Loggos files are not available: {error}", 502) from None
-
-    async def _with_znodes(self, work: Callable[[KazooClient], T]) -> T:
-        return await asyncio.to_thread(_as_node, self._agent.client_addresses(), self._agent.config.security.secrets, work)
-
-
-def _as_node(addresses: list[str], secrets: str, work: Callable[[KazooClient], T]) -> T:
-    from kazoo.exceptions import KazooException
-
-    from loggos.client.cluster import connect
-    from loggos.security.profile import node_profile
-    from loggos.security.secrets_directory import SecretsDirectory
-
-    profile = node_profile(SecretsDirectory(secrets), addresses, ()) if secrets else None
-    try:
-        with connect(",".join(addresses), profile=profile, connect_timeout=5, discover=False) as cluster:
-            return work(cluster.kazoo)
-    except (LoggosError, KazooException) as error:
-        raise ApiError(f"the database's znodes are not available: {error!r}", 502) from None
 
 
 def check_time(name: str, time_ms: int, status: ArchiveStatus, now_ms: int) -> None:

@@ -18,6 +18,8 @@ from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import LOOPBACK
 from loggos.fleet.table_rows import VolumeState
 from loggos.fleet.uses import variable_prefix
+from loggos.node.api import ApiError
+from loggos.operations.databases.znodes import data_version
 from loggos.security.sealing import NONCE_BYTES, seal, unseal
 
 if TYPE_CHECKING:
@@ -47,8 +49,16 @@ class DatabaseStep:
         for name in databases:
             launch = await self._with_url(name, variable_prefix(spec, name), launch, is_only=len(databases) == 1)
         if spec.session is not None and spec.session.workload in databases:
-            launch = _with_clients(launch, databases[spec.session.workload].version)
+            name = spec.session.workload
+            launch = _with_clients(launch, databases[name].version or await self._data_version(name))
         return launch
+
+    async def _data_version(self, name: str) -> int:
+        """A later pg_dump writes statements that the database rejects, and an earlier one refuses to run."""
+        try:
+            return await data_version(self._agent, name)
+        except ApiError as error:
+            raise LaunchError(f"the major version of {name} is unknown: {error}", is_passing=True) from None
 
     async def credentials(self, name: str) -> Credentials:
         """Return a database's credentials, which the first call in the cluster generates. Raises LaunchError."""
@@ -82,6 +92,7 @@ class DatabaseStep:
 
     async def _with_instance(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         from loggos.fleet.postgres.instance import Instance
+        from loggos.fleet.postgres.modules import modules_of
         from loggos.fleet.postgres.programs import DatabaseError, find_programs
 
         assert spec.postgres is not None
@@ -89,8 +100,12 @@ class DatabaseStep:
             find_programs(spec.postgres.version)
         except DatabaseError as error:
             raise LaunchError(str(error)) from None
+        machine = self._agent.machine
+        volumes = [each for each in machine.volumes_of(spec.name) if each.state in (VolumeState.NEW, VolumeState.CREATED)]
+        workload = machine.workloads[spec.name]
+        stable = machine.revisions.get((spec.name, workload.stable))
+        proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()
         credentials = await self.credentials(spec.name)
-        volumes = self._agent.machine.volumes_of(spec.name)
         instance = Instance(
             name=spec.name,
             postgres=spec.postgres,
@@ -100,7 +115,10 @@ class DatabaseStep:
             size_mib=spec.volumes[0].size_mib,
             passwords=credentials.passwords(),
             volume_id=task.volumes[0],
-            volume_ids=(task.volumes[0], *(each.id for each in volumes if each.state in (VolumeState.NEW, VolumeState.CREATED))),
+            volume_ids=(task.volumes[0], *(each.id for each in volumes)),
+            left_over={each.id: each.replica for each in volumes if each.replica >= workload.replicas},
+            added_modules=tuple(name for name in modules_of(spec.postgres) if name not in proven),
+            is_first_rollout=stable is None,
             is_secured=bool(self._keys()),
         )
         files = {

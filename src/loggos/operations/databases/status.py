@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus
-from loggos.fleet.postgres.names import member_name, namespace_of
+from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
 from loggos.fleet.table_rows import RolloutState, TaskState, Workload
 from loggos.fleet.volume_rules import why_waiting
 from loggos.operations.databases.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, InstanceView
@@ -85,6 +85,7 @@ def database_view(fleet: FleetTables, tree: Tree, workload: Workload) -> Databas
         archive=_decoded(tree, f"{namespace_of(name)}/{STATUS_ZNODE}", ArchiveStatus),
         used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
         waiting=tuple(why_waiting(fleet, workload)),
+        warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
     )
     state = _state(view, workload, scope)
     return replace(view, state=state, failover_obstacle=_failover_obstacle(view, scope) if state == "down" else "")
@@ -95,8 +96,10 @@ def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
     if not present or not scope.candidates or present.intersection(scope.candidates):
         return ""
     candidates = " or ".join(scope.candidates).replace("-", " ")
+    wanted = {member_name(each.replica) for each in view.instances}
+    regrow = "" if wanted.issuperset(scope.candidates) else "Raise `replicas` until the database has that replica again. "
     return (
-        f"Only {candidates} can become the primary, because the others may lack commits. If that data is gone for good, "
+        f"Only {candidates} can become the primary, because the others may lack commits. {regrow}If that data is gone for good, "
         f"check the archive with `loggos db restore {view.name} --as NAME`. Then `loggos volume rm {view.name} --start-empty` "
         "recovers from it, and loses the commits that were not archived."
     )

@@ -36,6 +36,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
     used_by: tuple[str, ...] = ()
     waiting: tuple[str, ...] = ()  # a sentence for each replica that waits for its volume
     failover_obstacle: str = ""  # why no running standby is promoted, and what to do
+    warnings: tuple[str, ...] = ()  # a sentence for each extension or library that it runs without
 
     @property
     def primary(self) -> InstanceView | None:

@@ -42,6 +42,9 @@ def database_problems(view: DatabaseView) -> Iterator[Found]:
         yield Found(problem("database_read_only", name, f"Database {name} cannot commit", cause, remedy, PAGE), causes)
     elif view.primary and (behind := ", ".join(_lags(view))):
         yield Found(problem("database_lag", name, f"A standby of database {name} is behind", f"Its {behind}", remedy, PAGE))
+    if view.warnings and view.state != "stopped":
+        what = f"Database {name} runs without an extension"
+        yield Found(problem("database_extension_missing", name, what, " ".join(view.warnings), remedy, PAGE))
     if view.archive.failure and view.state != "stopped":
         remedy = f"WAL that is not archived fills the volume, and cannot be restored. {remedy}"
         what = f"The archive of database {name} is failing"

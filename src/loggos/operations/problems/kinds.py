@@ -58,6 +58,7 @@ KINDS: Final = {
     "database_no_primary": Kind("fleet", _CRITICAL, REBOOT_S, "workload"),
     "database_read_only": Kind("fleet", _CRITICAL, REBOOT_S, "workload"),
     "database_lag": Kind("fleet", _WARNING, REBOOT_S, "workload"),
+    "database_extension_missing": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "database_archive_failing": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "release_failed": Kind("fleet", _WARNING, AT_ONCE, "application"),
     "rollout_failed": Kind("fleet", _WARNING, AT_ONCE, "workload"),

@@ -1,0 +1,126 @@
+"""A database's *modules*: its extensions and its preloaded libraries.
+
+A module that a fleet file adds must be installed, so that a mistake fails the rollout. No module stops a recovery, or a database
+that has run with it: the instance starts without the module, and a sentence in the database's warnings says so.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.fleet.postgres.programs import DatabaseError, run
+
+if TYPE_CHECKING:
+    from loggos.fleet.postgres.instance import Instance
+    from loggos.fleet.postgres.server import Server
+    from loggos.fleet.workloads import Postgres
+
+CREATE_S: Final = 600  # for one extension
+LOCK_S: Final = 10  # a prepared transaction keeps its locks through a recovery
+RETRY_S: Final = 15  # between the attempts at an extension that cannot be created
+_PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries")
+
+logger = logging.getLogger("loggos.fleet.postgres")
+
+
+def _listed(value: str) -> list[str]:
+    return [name.strip() for name in value.split(",") if name.strip()]
+
+
+def _libraries(postgres: Postgres) -> list[str]:
+    return [library for name, value in postgres.settings if name in _PRELOADS for library in _listed(value)]
+
+
+def modules_of(postgres: Postgres) -> tuple[str, ...]:
+    """Return the names of a database's extensions and preloaded libraries."""
+    return (*postgres.extensions, *_libraries(postgres))
+
+
+def missing_modules(programs: Path, postgres: Postgres) -> tuple[list[str], list[str]]:
+    """Return the extensions and the libraries that are not installed. Without pg_config, PostgreSQL finds out later."""
+    has_own_paths = dict(postgres.settings).keys() & {"dynamic_library_path", "extension_control_path"}
+    if has_own_paths or not modules_of(postgres) or not (programs / "pg_config").exists():
+        return [], []
+    shared, folder = map(Path, run([programs / "pg_config", "--sharedir", "--pkglibdir"]).splitlines())
+    extensions = [name for name in postgres.extensions if not (shared / f"extension/{name}.control").exists()]
+    stems = {name: name.strip('"').removeprefix("$libdir/").removesuffix(".so") for name in _libraries(postgres)}
+    return extensions, [name for name, stem in stems.items() if stem.isidentifier() and not any(folder.glob(f"{stem}.*"))]
+
+
+def with_installed_modules(instance: Instance) -> Instance:
+    """Return the instance without the libraries that its machine lacks. Raises DatabaseError if it lacks an added module."""
+    extensions, libraries = missing_modules(instance.bin, instance.postgres)
+    for name in (*extensions, *libraries):
+        reason = f'this machine\'s PostgreSQL has no extension "{name}": install its package on every node'
+        if name in instance.added_modules:
+            raise DatabaseError(reason)
+        logger.warning("%s", reason)
+    settings = tuple(
+        (name, ",".join(each for each in _listed(value) if each not in libraries) if libraries and name in _PRELOADS else value)
+        for name, value in instance.postgres.settings
+    )
+    missing = tuple(dict.fromkeys((*instance.missing_modules, *extensions, *libraries)))
+    return replace(instance, postgres=replace(instance.postgres, settings=settings), missing_modules=missing)
+
+
+def create_extensions(server: Server, names: Sequence[str]) -> dict[str, str]:
+    """Create the missing extensions, each by itself, and return PostgreSQL's error for each one that has failed."""
+    failures = {}
+    for name in names:
+        statements = f"SET search_path = public; SET lock_timeout = '{LOCK_S}s'; SET default_transaction_read_only = off;\n"
+        try:
+            server.sql(f'{statements}CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n', CREATE_S)
+        except DatabaseError as error:
+            failures[name] = str(error).rpartition("ERROR: ")[2].removesuffix(".")
+    return failures
+
+
+def module_warnings(instance: Instance, failures: dict[str, str]) -> list[str]:
+    """Return a sentence for each module that the instance runs without. `failures` are those of `create_extensions`."""
+    restart = f"Install its package on every node, and run `loggos fleet restart {instance.name}`."
+    retry = "Remove the cause, or remove it from `extensions`."
+    failed = {name: f'The extension "{name}" cannot be created: {reason}. {retry}' for name, reason in failures.items()}
+    missing = {name: f'The extension "{name}" is not installed. {restart}' for name in instance.missing_modules}
+    return list((failed | missing).values())
+
+
+class Extensions:
+    """Creates a primary's extensions until all exist, and publishes its warnings whenever they change."""
+
+    def __init__(self, instance: Instance, publish: Callable[[list[str]], None]) -> None:
+        self._instance = instance
+        self._publish = publish
+        self._pending = instance.postgres.extensions
+        self._published: list[str] | None = None
+        self._due_s = 0.0
+        self._worker = threading.Thread()
+
+    def check(self, *, is_primary: bool) -> None:
+        """Start what is due in the background, because a statement may wait for a standby, and publishing for a quorum."""
+        if not is_primary:
+            self._published = None
+        elif (self._pending or self._published is None) and time.monotonic() >= self._due_s and not self._worker.is_alive():
+            self._due_s = time.monotonic() + RETRY_S
+            self._worker = threading.Thread(target=self._create, daemon=True)
+            self._worker.start()
+
+    def _create(self) -> None:
+        from kazoo.exceptions import KazooException
+
+        failures = create_extensions(self._instance.server, self._pending)
+        warnings = module_warnings(self._instance, failures)
+        with suppress(KazooException):  # the next attempt repeats it
+            if warnings != self._published:
+                for warning in warnings:
+                    logger.warning("%s", warning)
+                self._publish(warnings)
+                self._published = warnings
+            self._pending = tuple(failures)
