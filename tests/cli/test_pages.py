@@ -37,8 +37,9 @@ def typed(page: str) -> list[list[str]]:
 
 def test_the_first_screen_says_how_to_begin_and_leads_to_production() -> None:
     screen = "\n".join(README.splitlines()[:FIRST_SCREEN_LINES])
-    assert [words for words in typed(screen) if words[0] in ("pip", "loggos")] == [["pip", "install", ".[all]"], ["loggos", "up"]]
-    assert "cluster.lock(" in blocks(screen, "python")[0]
+    commands = [" ".join(words) for words in typed(screen)]
+    for beginning in ("pip install .[all]", "loggos up", "loggos fleet apply", "curl", "python3 dev.py test"):
+        assert any(command.startswith(beginning) for command in commands), beginning
     production = README[README.index("## In production") :].partition("\n## ")[0]
     assert "loggos init" in production and "loggos join" in production
     for other_way in ('pip install "loggos[all] @ git+', "pip wheel "):

@@ -44,16 +44,6 @@ def run_page(page, directory, count=None):
     return outputs
 
 
-def test_the_readme(tmp_path):
-    lock, counter, topic, files, sql, balancer, _ = run_page("README.md", tmp_path)
-    assert "customer-7" in sql
-    assert re.fullmatch(r"holding the lock with fencing token \d+\n", lock)
-    assert (counter, topic) == ("1\n", "{'pieces': 3}\n")
-    assert "/sorted/_SUCCESS" in files
-    assert "10.0.0." in balancer
-    assert "<svg" in (tmp_path / "plan.html").read_text("utf-8")
-
-
 def test_the_tutorial(tmp_path):
     outputs = run_page("docs/tutorial.md", tmp_path)
     assert "archived 3 orders\n" in outputs

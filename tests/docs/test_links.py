@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGES = [*ROOT.glob("*.md"), *(page for folder in ("docs", "bench", "tests") for page in (ROOT / folder).rglob("*.md"))]
+FOLDERS = ("docs", "bench", "examples", "tests")
+PAGES = [*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in (ROOT / folder).rglob("*.md"))]
 SOURCES = list((ROOT / "src").rglob("*.py"))
 
 
@@ -39,13 +40,20 @@ def test_every_page_of_the_manual_is_linked():
     assert set((ROOT / "docs").rglob("*.md")) - linked == set()
 
 
+def test_the_index_lists_every_page_of_the_manual():
+    """The decisions have an index of their own."""
+    index = ROOT / "docs/README.md"
+    pages = {page for page in (ROOT / "docs").rglob("*.md") if page != index and page.parent.name != "decisions"}
+    assert pages - {path for path, _ in links(index)} == set()
+
+
 def test_pages_that_the_source_cites_exist():
     cited = {name for source in SOURCES for name in re.findall(r"\bdocs/[\w/-]+\.md", source.read_text("utf-8"))}
     assert cited and [name for name in cited if not (ROOT / name).exists()] == []
 
 
 def test_modules_that_the_manual_names_exist():
-    files = [f"/{path.as_posix()}" for folder in ("src", "tests", "bench") for path in (ROOT / folder).rglob("*.py")]
+    files = [f"/{path.as_posix()}" for folder in ("src", *FOLDERS) for path in (ROOT / folder).rglob("*.py")]
     pages = [page for page in PAGES if page.name != "RESULTS.md"]
     named = {(page.name, name) for page in pages for name in re.findall(r"`((?:\w+/)+\w+\.py)`", prose(page))}
     assert named and sorted(each for each in named if not any(file.endswith(f"/{each[1]}") for file in files)) == []

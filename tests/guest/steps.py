@@ -44,15 +44,15 @@ def install_wheel(guest, commit=None):
         guest.run(command)
 
 
-def follow_readme(guest):
-    """Run the README's commands for one machine, with a webhook in the guest. Return what `init` prints."""
+def set_up_cluster(guest):
+    """Run the manual's commands for one machine, with a webhook in the guest. Return what `init` prints."""
     guest.write("passphrase.txt", "seven blue lanterns on a hill")
     guest.write("webhook.py", WEBHOOK)
     service = "[Service]\nUser=root\nWorkingDirectory=~\nExecStart=python3 webhook.py\n[Install]\nWantedBy=multi-user.target"
     guest.write("/etc/systemd/system/webhook.service", service)
     guest.run("systemctl enable --now webhook")
     guest.until("curl -so /dev/null http://127.0.0.1:9000")
-    commands = [each for each in printed("README.md", "In production") if " join " not in each]
+    commands = [each for each in printed("docs/operations.md", "Set up a cluster") if " join " not in each]
     installed, *_ = [guest.run(each.replace("https://example.com", "http://127.0.0.1:9000")) for each in commands]
     return installed
 

@@ -40,7 +40,7 @@ def refuse_bad_restores(guest):
 def test_a_machine_is_restored_from_its_scheduled_backup(boot):
     guest = boot()
     steps.install_wheel(guest)
-    steps.follow_readme(guest)
+    steps.set_up_cluster(guest)
     deploy_twice(guest)
     guest.reboot()
     check_site(guest)

@@ -1,4 +1,4 @@
-"""The README's production commands work on a real operating system, and what they set up survives a reboot."""
+"""The manual's commands for a first cluster work on a real operating system, and what they set up survives a reboot."""
 
 import pytest
 
@@ -46,10 +46,10 @@ def deploy_saver(guest):
 
 
 @pytest.mark.parametrize("suite", [DEBIAN_13, pytest.param(DEBIAN_12, marks=pytest.mark.full)])
-def test_the_shop_is_installed_by_the_readme_and_survives_a_reboot(boot, suite):
+def test_the_shop_is_installed_by_the_manual_and_survives_a_reboot(boot, suite):
     guest = boot(suite)
     steps.install_wheel(guest)
-    installed = steps.follow_readme(guest)
+    installed = steps.set_up_cluster(guest)
     assert "A trial task has run" in installed
     assert "in a root shell" in installed
     assert f"sudo loggos join {guest.host}:8080" in installed
