@@ -27,9 +27,13 @@ OPENB = Path(__file__).resolve().parents[2] / "shared" / "data" / "openb"  # a t
 
 
 # The commits that users have, oldest first, with their feature levels.
-RELEASES = {"a63df9d": 3, "c2ea9b6": 4, "0ca8ef90": 5}
-RELEASED = next(iter(RELEASES))  # a history that has the oldest has them all
+RELEASES = {"a63df9d": 3, "c2ea9b6": 4, "0ca8ef90": 5, "ea337513": 6}
+RELEASED = next(iter(RELEASES))  # the oldest
 DESCRIPTORS_WANTED = 10_200  # of the test that opens ten thousand connections
+
+
+class HistoryMissing(Exception):
+    """A CI run lacks the released commits."""
 
 
 class Row(NamedTuple):
@@ -112,9 +116,19 @@ def has_c_client() -> bool:
 
 @cache
 def has_released_commit() -> bool:
-    """Does this checkout's history hold the last release? A shallow clone or an unpacked archive does not."""
-    command = ["git", "-C", str(Path(__file__).parent), "cat-file", "-e", f"{RELEASED}^{{commit}}"]
-    return shutil.which("git") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
+    """Return whether this checkout's history holds every release. A shallow clone or an unpacked archive does not.
+
+    Every comparison with a release calls this first. Raises HistoryMissing in CI, where no comparison may be skipped.
+    """
+    command = ["git", "-C", str(Path(__file__).parent), "rev-list", "--no-walk", *RELEASES, "--"]
+    is_present = shutil.which("git") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
+    if not is_present and os.environ.get("CI", "").lower() not in ("", "0", "false"):
+        raise HistoryMissing(
+            f"CI is set, and git cannot find the released commits ({', '.join(RELEASES)}) in this checkout, so the upgrade "
+            "tests and the API check cannot run. Use a clone with its whole history: run `git fetch --unshallow`, or set "
+            "`fetch-depth: 0` for actions/checkout."
+        )
+    return is_present
 
 
 CONDITIONS: dict[str, Callable[[], bool]] = {

@@ -3,25 +3,38 @@
 from __future__ import annotations
 
 import io
+import shlex
 import shutil
+import site
 import subprocess
+import venv
 import zipfile
 from importlib.util import cache_from_source
 from pathlib import Path
+
+import pytest
 
 import loggos
 from loggos.node.feature_levels import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.chaos.agreement import wait_voters
 from tests.chaos.load import Writer
 from tests.interop.cluster import Cluster
+from tests.skip_ledger import has_released_commit
 
 ROOT = Path(__file__).resolve().parents[2]
 NEXT = NEWEST_LEVEL + 1
 _extracted: dict[str, Path] = {}  # by commit
 
 
+def require_history() -> None:
+    """Skip the running test if the releases are not in this checkout. In CI, fail it."""
+    if not has_released_commit():
+        pytest.skip("the last release is not in this checkout's history")
+
+
 def released(folder: Path, commit: str) -> Path:
     """The source tree of a release, from this repository's history. It is extracted once, so that it is compiled once."""
+    require_history()
     if commit in _extracted and _extracted[commit].exists():
         return _extracted[commit]
     command = ["git", "-C", str(ROOT), "archive", "--format=zip", "-0", commit, "src/loggos"]
@@ -29,6 +42,24 @@ def released(folder: Path, commit: str) -> Path:
         archive.extractall(folder)
     _extracted[commit] = folder / "src"
     return folder / "src"
+
+
+def install(source: Path, folder: Path) -> Path:
+    """Create or upgrade an environment that has the Loggos in `source` and the tests' other packages. Return its interpreter.
+
+    PYTHONPATH selects the code of a node, but not that of its tasks, such as a database's launcher. They import the Loggos
+    that is installed for the node's interpreter.
+    """
+    if not folder.exists():
+        venv.create(folder, symlinks=True)
+    (packages,) = folder.glob("lib/*/site-packages")
+    others = [f"import site; site.addsitedir({path!a})" for path in site.getsitepackages()]
+    (packages / "loggos.pth").write_text("\n".join([str(source), *others]) + "\n")
+    python = folder / "bin/python"
+    command = folder / "bin/loggos"  # the proxy's task runs it
+    command.write_text(f'#!/bin/sh\nexec {shlex.quote(str(python))} -P -m loggos "$@"\n')
+    command.chmod(0o755)
+    return python
 
 
 def following(folder: Path, oldest: int) -> Path:

@@ -27,7 +27,15 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not has_released_commit(), reason="the last release is not in this checkout's history"),
 ]
-WITH_DATA_SERVICES = [commit for commit, level in RELEASES.items() if level >= 4]
+
+
+def releases_from(oldest_level: int, *arguments: object) -> list[Any]:
+    """Return a case for each release from a feature level on, with `arguments` before the commit.
+
+    The cases from level 6 on are in the full tier. In CI, test_released_site.py and two rolling upgrades cover those releases.
+    """
+    chosen = {commit: level for commit, level in RELEASES.items() if level >= oldest_level}
+    return [pytest.param(*arguments, commit, marks=[pytest.mark.full] if level >= 6 else []) for commit, level in chosen.items()]
 
 
 def start_released(cluster: Cluster, source: Path, *numbers: int) -> None:
@@ -79,8 +87,7 @@ def look(node: Node) -> dict[str, Any]:
         zookeeper.close()
 
 
-@pytest.mark.parametrize("commit", RELEASES)
-@pytest.mark.parametrize("voters", [1, 3])
+@pytest.mark.parametrize(("voters", "commit"), [*((1, commit) for commit in RELEASES), *releases_from(3, 3)])
 def test_what_the_last_release_wrote_opens_whole(tmp_path: Path, voters: int, commit: str) -> None:
     source = released(tmp_path / "released", commit)
     cluster = Cluster(tmp_path / "cluster", voters)
@@ -148,7 +155,7 @@ def run_old(source: Path, folder: Path, *words: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen([sys.executable, "-m", "loggos", *words], env=environment, cwd=folder)
 
 
-@pytest.mark.parametrize("commit", WITH_DATA_SERVICES)
+@pytest.mark.parametrize("commit", releases_from(4))
 def test_topics_files_and_a_half_finished_job_survive_a_rolling_upgrade(tmp_path: Path, commit: str) -> None:
     source = released(tmp_path / "released", commit)
     cluster = Cluster(tmp_path / "cluster")

@@ -18,7 +18,7 @@ from tests.chaos.load import check, writers
 from tests.chaos.releases import levels, released, run
 from tests.chaos.services import add_data_services, wait_brokers
 from tests.chaos.test_engine_choice import configured, local_cluster
-from tests.chaos.test_released import start_released
+from tests.chaos.test_released import releases_from, start_released
 from tests.cli.kit import DEADLINE_S, LOGGOS, environment, loggos
 from tests.fleet.running import RunningFleet
 from tests.interop.cluster import HOST
@@ -117,6 +117,7 @@ def orders(cli):
 
 
 @pytest.mark.parametrize("engine", ["raft", pytest.param("paxos", marks=pytest.mark.full)])
+@pytest.mark.parametrize("commit", releases_from(5))
 def test_a_secured_cluster_and_its_backup_open(tmp_path, source, project, engine):
     data = tmp_path / "data"
     backups = tmp_path / "backups"

@@ -4,11 +4,12 @@ import json
 import re
 import shutil
 
+from tests.chaos.releases import require_history
 from tests.guest.image import ROOT, build_wheel
 
 AS_ADMIN = "export LOGGOS_PROFILE=/etc/loggos/admin.profile;"
 AS_ALICE = "export LOGGOS_PROFILE=alice.profile;"
-LAST_RELEASE = "0ca8ef90"
+ROOT_RELEASE = "0ca8ef90"  # 0.7.0, whose installed node runs as root
 WEBHOOK = r"""
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -33,6 +34,8 @@ def printed(page, heading):
 
 def copy_wheel(guest, commit=None):
     """Put the wheel of a commit or of the working tree into dist/, next to the examples."""
+    if commit:
+        require_history()
     build_wheel(guest.shared / "dist", commit)
     shutil.copytree(ROOT / "examples", guest.shared / "examples", dirs_exist_ok=True)
     guest.run("rm -rf dist; cp -r /srv/shared/dist /srv/shared/examples .; rm /srv/shared/dist/*")

@@ -6,7 +6,7 @@ from loggos import __version__
 from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
 from tests.guest import steps
 from tests.guest.image import DEBIAN_12, DEBIAN_13, ROOT
-from tests.guest.steps import AS_ADMIN, LAST_RELEASE, unit
+from tests.guest.steps import AS_ADMIN, ROOT_RELEASE, unit
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 
@@ -33,8 +33,8 @@ def check_site(guest):
     assert guest.until(f"curl -fs -m 20 -H 'Host: site.localhost' http://{guest.host}:8000/") == "welcome"
 
 
-def upgrade_from_the_last_release(guest, *, repeats_install):
-    steps.install_wheel(guest, LAST_RELEASE)
+def upgrade_from_the_root_release(guest, *, repeats_install):
+    steps.install_wheel(guest, ROOT_RELEASE)
     guest.run("sudo loggos init --install")
     # That release's runner starts only after this repair.
     guest.run("""sed -i 's/ --hide "[^"]*"//g' /etc/systemd/system/loggos-runner.service; systemctl daemon-reload""")
@@ -174,7 +174,7 @@ def secure_by_hand(guest):
 @pytest.mark.parametrize("suite", [DEBIAN_12, DEBIAN_13])
 def test_a_machine_keeps_its_data_and_its_service_through_every_procedure(boot, suite):
     guest = boot(suite, number=1 if suite == DEBIAN_12 else 2)
-    upgrade_from_the_last_release(guest, repeats_install=suite == DEBIAN_12)
+    upgrade_from_the_root_release(guest, repeats_install=suite == DEBIAN_12)
     lose_power(guest)
     change_settings(guest)
     make_mistakes(guest)

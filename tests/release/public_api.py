@@ -19,7 +19,7 @@ from pathlib import Path
 import griffe
 
 from loggos.base.moved_modules import MOVED_MODULES
-from tests.skip_ledger import RELEASES, has_released_commit
+from tests.skip_ledger import RELEASES, HistoryMissing, has_released_commit
 
 ROOT = Path(__file__).resolve().parents[2]
 # Reported by griffe, though old calls work: `acquire(5)` still waits for 5 seconds, and `verdict` takes `load` by position.
@@ -33,6 +33,8 @@ COMPATIBLE = {
     "loggos.client.recipes.lock.Lock.acquire(timeout): PARAMETER_MOVED",
     "loggos.client.distributed_lock.DistributedLock.acquire(timeout): PARAMETER_MOVED",
 }
+# Decision records name these scripts as the source of a measurement. They are in bench/micro, and not in the wheel.
+DEVELOPER_SCRIPTS = "loggos.bench.micro"
 INTERNAL = ("loggos.balance.adapters.aiohttp.BalancedSession.send(",)  # as docs/reference/compatibility.md says
 
 
@@ -127,7 +129,7 @@ def named_modules(tree: SourceTree, manual: str) -> set[str]:
     for package, names in re.findall(r"from (loggos[\w.]*) import ([\w, ]+)", manual):
         paths.update(f"{package}.{name}" for name in re.findall(r"\w+", names))
     prefixes = {path.rsplit(".", cut)[0] for path in paths for cut in range(path.count(".") + 1)}
-    return {name for name in prefixes if tree.module(name) is not None}
+    return {name for name in prefixes if not name.startswith(DEVELOPER_SCRIPTS) and tree.module(name) is not None}
 
 
 def offered(tree: SourceTree, manual: str) -> dict[str, list[str]]:
@@ -251,4 +253,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except HistoryMissing as error:
+        sys.exit(str(error))

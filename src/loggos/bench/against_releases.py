@@ -4,7 +4,8 @@
 
 Each measurement gets a fresh three-node cluster, and no other cluster runs meanwhile. Both sides use this checkout's load
 generators. The script needs a git checkout. It prints a Markdown table of medians, and exits with 1 if a limit is missed.
-With --against, every measurement uses that commit, and only the limits on throughput apply.
+Each measurement has a baseline, from which its limits are set, and is also compared with the last release. With --against,
+every measurement uses only that commit. Against a commit other than the baseline, only the limits on throughput apply.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from loggos.bench.streams.load import KafkaLoad
 from loggos.bench.streams.peers import LoggosBrokers
 
 ROOT = Path(__file__).resolve().parents[3]
+LAST_RELEASE = "ea337513"
 SETTLE_S = 3.0  # a cluster registers its data processes and takes a first snapshot after it starts
 KILLS_PER_ROUND = 7  # one gap varies by a factor of three, depending on kernel and disk latency
 Metrics = dict[str, float]
@@ -163,6 +165,13 @@ MEASUREMENTS: dict[str, tuple[Measurement, str]] = {
 }
 
 
+def comparisons(keys: list[str], against: str | None) -> list[tuple[str, str]]:
+    """Return the key of each measurement with each commit that it is compared with."""
+    if against:
+        return [(key, against) for key in keys]
+    return [(key, commit) for key in keys for commit in (MEASUREMENTS[key][1], LAST_RELEASE)]
+
+
 def unpack(commit: str, directory: Path) -> Path:
     """Extract and compile the source of a commit, and return its `src` directory."""
     archive = subprocess.run(["git", "archive", commit, "src"], cwd=ROOT, capture_output=True, check=True).stdout
@@ -204,15 +213,14 @@ def main() -> int:
     compileall.compile_dir(ROOT / "src", quiet=2)
     print("| metric | this checkout | release | commit | ratio | floor |\n|---|---|---|---|---|---|")
     is_missed = False
-    for key in options.only:
-        measure, commit = MEASUREMENTS[key]
-        commit = options.against or commit
+    for key, commit in comparisons(options.only, options.against):
+        measure, baseline = MEASUREMENTS[key]
         with tempfile.TemporaryDirectory() as directory:
             values = compare(measure, unpack(commit, Path(directory)), options.rounds, options.seconds)
         for name, (ours, released) in values.items():
             ratio = statistics.median(ours) / statistics.median(released)
             floor = ""
-            if (limit := LIMITS.get(name)) and not (options.against and limit.is_maximum):
+            if (limit := LIMITS.get(name)) and (commit == baseline or not limit.is_maximum):
                 is_missed = is_missed or not limit.holds(ratio)
                 floor = f"{'≤' if limit.is_maximum else '≥'} {limit.ratio:g}: {'met' if limit.holds(ratio) else 'MISSED'}"
             print(f"| {name} | {summary(ours)} | {summary(released)} | {commit} | {ratio:.2f} | {floor} |", flush=True)
