@@ -22,11 +22,11 @@ from typing import Any
 
 from crc32c import crc32c
 
+from bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.app.services.streams import Section
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, Outcome
-from loggos.bench.micro.slot import HOST, MemoryEnvironment, MemoryNetwork, Pipe
 from loggos.host.loop import freeze_gc, run
 from loggos.node.config import NodeConfig, Ports
 from loggos.node.feature_levels import NEWEST_LEVEL

@@ -22,6 +22,6 @@ def test_it_counts_what_a_batch_costs() -> None:
 
 @pytest.mark.process
 def test_it_counts_what_a_slot_costs() -> None:
-    command = [sys.executable, "-m", "loggos.bench.micro.slot", "--clients", "3", "--writes", "30", "--rounds", "1"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    command = [sys.executable, "-m", "bench.micro.slot", "--clients", "3", "--writes", "30", "--rounds", "1"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300)
     assert "3 clients: " in done.stdout or "after a leader change" in done.stderr, done.stderr

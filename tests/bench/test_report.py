@@ -51,7 +51,7 @@ def test_a_new_record_opens_with_the_method(tmp_path: Path) -> None:
 
 def test_a_record_holds_the_newest_figures_of_a_command_once(tmp_path: Path) -> None:
     path = tmp_path / "RESULTS.md"
-    others = "## by hand\n\nSays much.\n\n## another program\n\n`python -m loggos.bench.micro.table`\n\n- 7\n"
+    others = "## by hand\n\nSays much.\n\n## another program\n\n`python -m bench.micro.table`\n\n- 7\n"
     old = "## {}: speed\n\n`loggos bench coordination --seconds 4`\n\n- 1\n"
     path.write_text(f"# Results\n\nHow.\n\n{old.format('first')}\n{others}\n{old.format('second')}")
     for rounds in ("20", "8"):
@@ -61,7 +61,7 @@ def test_a_record_holds_the_newest_figures_of_a_command_once(tmp_path: Path) -> 
     text = path.read_text()
     assert [line for line in text.splitlines() if line.startswith("`")] == [
         "`loggos bench coordination --seconds=5`",
-        "`python -m loggos.bench.micro.table`",
+        "`python -m bench.micro.table`",
         "`loggos bench failover --pause --rounds 8`",
         "`loggos bench failover`",
     ]

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from bench.micro.slot import MemoryEnvironment, MemoryNetwork
 
 from loggos.base.errors import StorageError
-from loggos.bench.micro.slot import MemoryEnvironment, MemoryNetwork
 from loggos.files.http import HttpConnection, HttpResponse
 from loggos.host.environment import HostEnvironment
 from loggos.node.http_server import HttpServer

@@ -12,6 +12,6 @@ Both systems are measured in turn in one run, with the same load generator, sett
 
 These benchmarks must not depend on the internals of Loggos. They start it by its command line, and use only public protocols.
 
-`against_releases` and the modules of `micro` are scripts for developers, which may use internals. They are in the package
-because a release's manual names them. All other such scripts belong in `bench/` in the checkout.
+`against_releases` is a script for developers, which may use internals. It is in the package because `headline` unpacks the
+releases with it. All other such scripts belong in `bench/` in the checkout.
 """

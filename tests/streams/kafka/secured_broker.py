@@ -9,11 +9,12 @@ from contextlib import contextmanager
 from itertools import count
 from types import SimpleNamespace
 
+from bench.micro.slot import MemoryEnvironment, MemoryNetwork
+
 from loggos.app.services.streams import Section
 from loggos.base.events import RegistrationLive
 from loggos.base.ids import Index, Stamps
 from loggos.base.limits import CONNECTIONS_MAX
-from loggos.bench.micro.slot import MemoryEnvironment, MemoryNetwork
 from loggos.node.config import NodeConfig, SecurityConfig
 from loggos.node.registrations.state_machine import Address, MembersStateMachine, Registration, RegistrationState
 from loggos.operations.runtime.access import SimulatedSecrets, UsersListener

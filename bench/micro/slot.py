@@ -1,7 +1,7 @@
 """Measures the interpreter's cost of a replicated write, with three complete nodes in one process and no system call per
 write.
 
-    python -m loggos.bench.micro.slot [--clients 50] [--rounds 7] [--writes 20000]
+    python -m bench.micro.slot [--clients 50] [--rounds 7] [--writes 20000]
 
 The network and the disk are in memory, and complete in the next event loop iteration. What remains is Loggos's own code on
 three nodes: listeners, service, group commit, consensus, journal records and state machines. The script prints the CPU

@@ -1,6 +1,6 @@
 """Measures a table of a million records: changes, snapshot, restore and digest.
 
-    python -m loggos.bench.micro.table [--rows 1000000]
+    python -m bench.micro.table [--rows 1000000]
 
 Times are CPU time on one core. For incremental operations the longest steps are shown too, because a node can serve clients
 only between steps.

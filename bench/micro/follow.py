@@ -1,6 +1,6 @@
 """Measures how fast a process that follows the log receives the state, and how long the event loops stall meanwhile.
 
-    python -m loggos.bench.micro.follow [--nodes 300000]
+    python -m bench.micro.follow [--nodes 300000]
 
 One node holds a tree of --nodes znodes, and a second process mirrors its coordination state machine over the local socket. The
 script prints the MB/s from connecting to the restored state, both by wall time and by CPU time, which other load does not
@@ -19,8 +19,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from bench.micro.apply import build_tree
 from loggos.base.ids import NodeId
-from loggos.bench.micro.apply import build_tree
 from loggos.coordination.lock_binding import ResultCodesCodec
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.host.environment import HostEnvironment
@@ -95,7 +95,7 @@ async def serve(nodes: int) -> None:
         await servers[0].start(socket_path)
         stalls = StallMonitor()
         used = time.process_time()
-        command = [sys.executable, "-m", "loggos.bench.micro.follow", "--follow", socket_path]
+        command = [sys.executable, "-m", "bench.micro.follow", "--follow", socket_path]
         child = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
         output, _ = await child.communicate()
         seconds, cpu_s, longest_s, received = map(float, output.split())

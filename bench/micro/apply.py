@@ -1,6 +1,6 @@
 """Measures the coordination state machine alone: CPU time per operation, and memory per znode.
 
-    python -m loggos.bench.micro.apply [--nodes 200000]
+    python -m bench.micro.apply [--nodes 200000]
 
 It prints microseconds per operation for commands of 64 requests and of 1, with and without replies. Each result is the best of
 several rounds, because noise only adds time. For a tree of --nodes znodes, it then prints the bytes per znode and the time of

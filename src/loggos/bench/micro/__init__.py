@@ -1,1 +1,0 @@
-"""Micro-benchmarks, which time one component without a cluster. Run one with `python -m loggos.bench.micro.NAME`."""
