@@ -13,7 +13,7 @@ from loggos.sim.scenarios.main import main
 from loggos.sim.scenarios.process_runner import SeedTask
 from loggos.sim.scenarios.scenario import SCENARIOS
 from tests.consensus.raft import planted
-from tests.sim.known_seeds import some_seed_finds
+from tests.sim.known_seeds import assert_found
 from tests.sim.planted.bug import member
 from tests.sim.planted.hunt import run
 from tests.sim.seeds import complaints, explored
@@ -65,11 +65,6 @@ def finds(seed, bug, scenario, words):
     return any(words in violation.message for violation in report.violations)
 
 
-def test_a_vote_that_is_not_persisted_is_found_in_the_first_election():
-    assert finds(0, *BUGS[0])
-
-
-@pytest.mark.full
 @pytest.mark.parametrize(("bug", "scenario", "words"), BUGS, ids=[bug.__name__ for bug, _, _ in BUGS])
 def test_a_planted_bug_is_found(bug, scenario, words):
-    assert some_seed_finds(bug, range(HUNT), lambda seed: finds(seed, bug, scenario, words))
+    assert_found(bug, range(HUNT), lambda seed: finds(seed, bug, scenario, words))

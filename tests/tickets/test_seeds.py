@@ -16,7 +16,7 @@ from loggos.node.registrations.state_machine import RegistrationState
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.recorder import LogRecorder
 from tests.scale import SCALE
-from tests.sim.services.verdicts import complaints, is_found, verdicts
+from tests.sim.services.verdicts import assert_service_found, complaints, verdicts
 from tests.tickets.broken import Careless, Hoarding
 from tests.tickets.machine import TicketMachine
 from tests.tickets.run import Run, Ticket, TicketCluster, find_violations
@@ -45,11 +45,11 @@ def test_a_seed_decides_everything() -> None:
     assert one == two
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("service", [Careless, Hoarding])
 def test_broken_clerks_are_found(service: type[Tickets]) -> None:
-    assert is_found(Run, service, range(HUNT), ("order",)), f"no seed below {HUNT} finds {service.__name__}"
+    assert_service_found(Run, service, range(HUNT), ("order",))
 
 
 class Play:

@@ -6,7 +6,7 @@ from loggos.base.engine_names import ENGINE_NAMES
 from tests.files.objects.broken import PLANTED
 from tests.files.objects.run import S3Run
 from tests.scale import SCALE
-from tests.sim.services.verdicts import complaints, is_found
+from tests.sim.services.verdicts import assert_service_found, complaints
 
 
 @pytest.mark.slow
@@ -22,7 +22,7 @@ def test_many_seeds(first, consensus):
     assert complaints(S3Run, range(first, first + 4), consensus) == []
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("service", PLANTED)
 def test_planted_bugs_are_found(service):
-    assert is_found(S3Run, service, range(20), service.RULES)
+    assert_service_found(S3Run, service, range(20), service.RULES)

@@ -180,3 +180,7 @@ class TrimsTooMany(SmallFiles):
 
 
 PLANTED = [kind for kind in SmallFiles.__subclasses__() if kind.__module__ == __name__]
+SEEDS = range(60)  # one of these must find each bug
+# The bugs are searched in two test files, which can run in parallel.
+SEEN_ON_DISKS = [kind for kind in PLANTED if set(kind.RULES) <= {"replica", "copies"}]
+SEEN_BY_CLIENTS = [kind for kind in PLANTED if kind not in SEEN_ON_DISKS]

@@ -53,6 +53,9 @@ class Run(ServiceRun):
     def judged(self):
         return [Violation(*each) for each in self.found.items()]
 
+    def violations_so_far(self):
+        return [*self.violations, *self.judged()]
+
     def client(self, ports, name, patience_s):
         draws = self.env.rng(name)
         return Client(ports, self.cluster, lambda: draws.randint(1, self.NODES), patience_s)

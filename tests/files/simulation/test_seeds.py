@@ -1,23 +1,18 @@
-"""Files under all faults, seed by seed; and the planted bugs, which those same seeds must find."""
+"""Files under all faults, seed by seed."""
 
 import pytest
 
 from loggos.base.engine_names import ENGINE_NAMES, RAFT
-from tests.files.simulation.broken import PLANTED, AcknowledgesWithoutSync
 from tests.files.simulation.run import FiveNodes, Run
 from tests.scale import SCALE
-from tests.sim.services.verdicts import complaints, is_found, verdicts
+from tests.sim.services.verdicts import complaints, verdicts
 
-SEEDS, CHUNK, HUNT = 3 * SCALE, 3, 60
+SEEDS, CHUNK = 3 * SCALE, 3
 
 
 def test_nothing_is_lost_and_a_seed_decides_everything():
     found = list(verdicts(Run, (0, 1, 2, 0)))
     assert [each.found for each in found] == [[]] * 4 and found[0] == found[-1]
-
-
-def test_the_witness_sees_the_disks():
-    assert is_found(Run, AcknowledgesWithoutSync, range(1), AcknowledgesWithoutSync.RULES)
 
 
 @pytest.mark.slow
@@ -32,10 +27,3 @@ def test_a_seed_passes_on_raft() -> None:
 @pytest.mark.parametrize("consensus", ENGINE_NAMES)
 def test_the_same_for_many_seeds(kind, first, consensus):
     assert complaints(kind, range(first, first + CHUNK), consensus) == []
-
-
-@pytest.mark.full
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("service", PLANTED)
-def test_planted_bugs_are_found(service):
-    assert is_found(Run, service, range(HUNT), service.RULES), f"no seed below {HUNT} finds {service.__name__}"

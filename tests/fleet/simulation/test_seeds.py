@@ -13,7 +13,7 @@ from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
 from tests.fleet.simulation.broken import PLANTED
 from tests.fleet.simulation.run import AIMS, Run
 from tests.scale import SCALE
-from tests.sim.known_seeds import some_seed_finds
+from tests.sim.known_seeds import assert_found
 from tests.sim.seeds import CORES
 
 SEEDS = 300
@@ -62,10 +62,6 @@ def complaints(judged: Sequence[Verdict]) -> list[str]:
     return [what for verdict in judged for what in verdict.found]
 
 
-def is_found(bug: str) -> bool:
-    return some_seed_finds(PLANTED[bug], range(SEEDS), lambda seed: in_process(finds, [seed], bug))
-
-
 def test_the_fleet_keeps_its_promises() -> None:
     assert complaints(verdicts(range(2))) == []
 
@@ -82,12 +78,6 @@ def test_a_seed_decides_everything() -> None:
     assert judged[1] == judged[2], "after another seed, and alone in another process"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("bug", ["ReportsEndsEarly", "WaitsForOneProxy"])
-def test_the_judge_sees_blatant_bugs(bug: str) -> None:
-    assert is_found(bug)
-
-
 @pytest.mark.full
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("consensus", ENGINE_NAMES)
@@ -98,8 +88,8 @@ def test_many_seeds_pass_and_crash_something_at_every_step(consensus: str) -> No
         assert {hit for verdict in judged for hit in verdict.hits} == {str(aim) for aims in AIMS.values() for aim in aims}
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("bug", PLANTED)
 def test_planted_bugs_are_found(bug: str) -> None:
-    assert is_found(bug), f"no seed below {SEEDS} finds {bug}"
+    assert_found(PLANTED[bug], range(SEEDS), lambda seed: in_process(finds, [seed], bug))

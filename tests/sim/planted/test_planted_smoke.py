@@ -1,4 +1,4 @@
-"""The simulator finds what is broken, and nothing where nothing is. `python -m tests.sim.planted` is the long form."""
+"""On seeds that follow from the commit (rule 33), the simulator finds the planted bugs, and nothing in the real system."""
 
 from __future__ import annotations
 
@@ -10,11 +10,6 @@ from tests.scale import SCALE
 from tests.sim.planted import BUGS
 from tests.sim.planted.hunt import base_seed, hunt, run
 
-# Cheap to find, one of each kind: consensus, storage beside the log, sessions, apply, watches, reads.
-CHEAP = (
-    "minority-chooses", "double-apply-after-restart", "touches-not-relayed", "clock-read-at-apply", "multi-fires",
-    "sync-is-local",
-)  # fmt: skip
 # What shows for a moment only, and where the faults are that are aimed at it: each finds its bug in about every second seed.
 AIMED = {
     "barrier-unsettled": "leaders",  # muzzle
@@ -23,20 +18,14 @@ AIMED = {
     "lowest-ballot-adopted": "leaders",  # usurp
     "damage-cut": "damage",  # rot
 }
-SEEDS_SMOKE = 40  # of which one to four do, nearly always
+SEEDS_AIMED = 20
 SEEDS_FULL = 200
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", CHEAP)
-def test_a_cheap_bug_is_found(name: str) -> None:
-    assert hunt(BUGS[name], base_seed(), SEEDS_SMOKE).seed is not None
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", list(AIMED))
 def test_aimed_faults_meet_their_moment(name: str) -> None:
-    assert hunt(BUGS[name], base_seed(), SEEDS_SMOKE // 2, scenario=SCENARIOS[AIMED[name]]).seed is not None
+    assert hunt(BUGS[name], base_seed(), SEEDS_AIMED, scenario=SCENARIOS[AIMED[name]]).seed is not None
 
 
 def test_the_unplanted_system_passes_the_first_seed() -> None:

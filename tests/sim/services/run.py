@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, Self
 
@@ -27,6 +28,10 @@ from tests.sim.services.faults import FAULTS, LASTING_S, LEASE_S, Fault
 HEAL_S: Final = 40.0
 
 
+class _Caught(Exception):
+    """Ends a run that has found its planted bug."""
+
+
 class ServiceCluster(SimCluster):
     """`section`: of the service, in its nodes' configuration. `serving`: the nodes that have it; None: all do."""
 
@@ -43,7 +48,7 @@ class ServiceCluster(SimCluster):
 @dataclass
 class ServiceRun(ABC):
     """`service`: a broken kind of what is served. `ADOPTS`: packages of the clients that are not ours. `GAP_S`: between two
-    faults."""
+    faults. `wanted`: the rules that a planted bug should break; the run ends early once one is broken."""
 
     SERVICE: ClassVar[type[ChildService]]
     CLUSTER: ClassVar[type[ServiceCluster]]
@@ -59,6 +64,7 @@ class ServiceRun(ABC):
     faults: dict[str, int] = field(default_factory=dict)
     mortals: dict[str, Main] = field(default_factory=dict)
     consensus: str = field(default=PAXOS, kw_only=True)
+    wanted: tuple[str, ...] = field(default=(), kw_only=True)
 
     def execute(self) -> Self:
         self.env = SimEnvironment(self.seed, adopt=self.ADOPTS)
@@ -67,11 +73,27 @@ class ServiceRun(ABC):
             components = Components(services=(self.service or self.SERVICE,))
             self.cluster = self.CLUSTER(self.env, self.NODES, components, recorder, self.consensus)
             self.draws = self.env.rng("faults")
-            self.env.run(self._play(), limit_s=600)
+            self.env.run(self._play_until_caught(), limit_s=600)
             self.digest = self.env.digest()
+        if caught := self._caught():
+            self.violations = caught
+            return self
         self.cluster.classify_stops()
         self.violations += [*self.cluster.violations, *recorder.differences, *self.judged()]
         return self
+
+    async def _play_until_caught(self) -> None:
+        self._player = asyncio.current_task()
+        with suppress(_Caught):
+            await self._play()
+
+    def _caught(self) -> list[Violation]:
+        return [violation for violation in self.violations_so_far() if violation.rule in self.wanted]
+
+    def _end_if_caught(self) -> None:
+        """The run calls this where it wakes up anyway, because a timer of its own could change the seed's schedule."""
+        if self.wanted and asyncio.current_task() is self._player and self._caught():
+            raise _Caught
 
     async def _play(self) -> None:
         for host in self.cluster.hosts:
@@ -80,6 +102,7 @@ class ServiceRun(ABC):
         await self.until(lambda: self.is_served_since(0.0), "not all is served")
         end_s = self.env.loop.time() + self.chaos_s
         while self.env.loop.time() < end_s:
+            self._end_if_caught()
             name = self.draws.choice(list(self.FAULTS))
             self.faults[name] = self.faults.get(name, 0) + 1
             await self.FAULTS[name](self, self.victim(), self.draws.uniform(*self.draws.choice(LASTING_S)))
@@ -93,7 +116,9 @@ class ServiceRun(ABC):
     async def until(self, condition: Callable[[], bool], what: str) -> None:
         """Wait for a condition. If it stays false, record `what` as a violation of progress."""
         deadline = self.env.loop.time() + HEAL_S
+        self._end_if_caught()
         while not condition():
+            self._end_if_caught()
             if self.env.loop.time() > deadline:
                 states = [node.status() for node in self.cluster.running()]
                 self.violations.append(Violation("progress", f"{what} within {HEAL_S:.0f} s; nodes: {states}"))
@@ -117,6 +142,10 @@ class ServiceRun(ABC):
     @abstractmethod
     def is_served_since(self, at_s: float) -> bool:
         """Return whether every part of the service has served a client since that time."""
+
+    def violations_so_far(self) -> Iterable[Violation]:
+        """Return the violations that are certain before the run has ended."""
+        return self.violations
 
     def victim(self) -> SimHost:
         """Choose the target of the next fault."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from loggos.app.services.base import ChildService
 from loggos.base.engine_names import PAXOS
 from loggos.sim.scenarios.process_runner import ProcessCrash, ProcessRunner
-from tests.sim.known_seeds import some_seed_finds
+from tests.sim.known_seeds import assert_found
 from tests.sim.seeds import CORES
 from tests.sim.services.run import ServiceRun
 
@@ -46,11 +46,15 @@ def complaints(kind: type[ServiceRun], seeds: Iterable[int], consensus: str = PA
     return [f"`{replay} {one.seed}`: {what}" for one in verdicts(kind, seeds, None, consensus) for what in one.found]
 
 
-def is_found(kind: type[ServiceRun], service: type[ChildService], seeds: range, rules: tuple[str, ...]) -> bool:
-    """Does one of the seeds find that the service breaks one of these rules?"""
+def breaks_a_rule(kind: type[ServiceRun], seed: int, service: type[ChildService], rules: tuple[str, ...]) -> bool:
+    return any(violation.rule in rules for violation in kind(seed, service, wanted=rules).execute().violations)
+
+
+def assert_service_found(kind: type[ServiceRun], service: type[ChildService], seeds: range, rules: tuple[str, ...]) -> None:
+    """The known seed must find that the service breaks one of these rules."""
 
     def finds(seed: int) -> bool:
-        [tried] = verdicts(kind, [seed], service)
-        return any(what.partition(": ")[0] in rules for what in tried.found)
+        result = ProcessRunner().call(breaks_a_rule, kind, seed, service, rules)
+        return result is True  # a crash of the process does not count
 
-    return some_seed_finds(service, seeds, finds)
+    assert_found(service, seeds, finds)

@@ -10,10 +10,10 @@ import pytest
 
 from loggos.base.engine_names import ENGINE_NAMES, RAFT
 from tests.scale import SCALE
-from tests.sim.services.verdicts import complaints, is_found
+from tests.sim.services.verdicts import complaints
 from tests.streams.replicas import planted as replicas
 from tests.streams.simulation.aio import AioRun
-from tests.streams.simulation.broken import BUGS, Bug, ForgetsProducers
+from tests.streams.simulation.broken import BUGS
 from tests.streams.simulation.checker import Acked, History, Seen, find_violations
 from tests.streams.simulation.client import Read
 from tests.streams.simulation.copies import Committed, Copies, Taken, Transaction, falling
@@ -24,7 +24,6 @@ from tests.streams.transactions import planted as transactions
 
 SEEDS = 3 * SCALE
 CHUNK = 3
-HUNT = 8  # seeds within which a planted bug must be found
 
 
 def test_what_was_acknowledged_is_there_once_and_in_order() -> None:
@@ -63,18 +62,6 @@ def test_a_seed_passes_on_raft() -> None:
 @pytest.mark.parametrize("consensus", ENGINE_NAMES)
 def test_the_same_for_many_seeds(first: int, kind: type[Run], consensus: str) -> None:
     assert complaints(kind, range(first, first + CHUNK), consensus) == []
-
-
-@pytest.mark.full
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.service.__name__)
-def test_broken_brokers_are_found(bug: Bug) -> None:
-    assert is_found(bug.kind, bug.service, range(HUNT), bug.rules), f"no seed below {HUNT} finds {bug.service.__name__}"
-
-
-def test_a_broken_broker_is_found_soon() -> None:
-    """The others are hunted in `test-full`."""
-    assert is_found(Run, ForgetsProducers, range(1), ("order",))
 
 
 def test_every_planted_bug_is_in_the_table() -> None:

@@ -13,18 +13,10 @@ from tests.fleet.simulation.releases.broken import PLANTED
 from tests.fleet.simulation.releases.run import STEPS, ReleaseRun
 from tests.fleet.simulation.test_seeds import chunks, in_process
 from tests.scale import SCALE
+from tests.sim.known_seeds import assert_found
 from tests.sim.seeds import CORES
 
 SEEDS = len(STEPS) * len(FAULTS)
-# The search for each bug starts at a seed that has found it. The first three are in the slow tier.
-FIRST_SEEDS = {
-    "RetriesLostCommands": 9,
-    "KeepsAddedServices": 0,
-    "RevertsOnlyUnfinished": 3,
-    "SwitchesSchedulesEarly": 5,
-    "ForgetsOvertakenReleases": 2,
-    "OverlapsCommands": 6,
-}
 
 
 def complaints(seeds: Sequence[int], consensus: str) -> list[str]:
@@ -55,9 +47,8 @@ def test_many_seeds_pass(consensus: str) -> None:
         assert [what for some in found for what in some] == []
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "bug", [pytest.param(bug, marks=pytest.mark.slow if bug in [*FIRST_SEEDS][:3] else pytest.mark.full) for bug in PLANTED]
-)
+@pytest.mark.parametrize("bug", PLANTED)
 def test_planted_bugs_are_found(bug: str) -> None:
-    assert any(in_process(finds, seeds, bug) for seeds in chunks(range(FIRST_SEEDS.get(bug, 0), SEEDS)))
+    assert_found(PLANTED[bug], range(SEEDS), lambda seed: in_process(finds, [seed], bug))

@@ -12,17 +12,10 @@ from tests.fleet.simulation.test_seeds import chunks, in_process
 from tests.fleet.simulation.volumes.broken import PLANTED
 from tests.fleet.simulation.volumes.run import STEPS, VolumeRun
 from tests.scale import SCALE
+from tests.sim.known_seeds import assert_found
 from tests.sim.seeds import CORES
 
 SEEDS = len(STEPS) * len(VolumeRun.FAULTS)
-# The search for each bug starts at a seed that has found it. The first three are in the slow tier.
-FIRST_SEEDS = {
-    "StartsBesideStoppingTask": 0,
-    "RecreatesMissingDirectories": 14,
-    "ForgetsVolumesOfRemovedServices": 0,
-    "UpdatesBesideDownReplica": 5,
-    "GivesUpSilentReplicas": 2,
-}
 
 
 def complaints(seeds: Sequence[int], consensus: str) -> list[str]:
@@ -52,9 +45,8 @@ def test_many_seeds_pass(consensus: str) -> None:
         assert [what for some in found for what in some] == []
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "bug", [pytest.param(bug, marks=pytest.mark.slow if bug in [*FIRST_SEEDS][:3] else pytest.mark.full) for bug in PLANTED]
-)
+@pytest.mark.parametrize("bug", PLANTED)
 def test_planted_bugs_are_found(bug: str) -> None:
-    assert any(in_process(finds, seeds, bug) for seeds in chunks(range(FIRST_SEEDS[bug], SEEDS)))
+    assert_found(PLANTED[bug], range(SEEDS), lambda seed: in_process(finds, [seed], bug))
