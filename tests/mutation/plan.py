@@ -1,4 +1,4 @@
-"""What is mutated, how many mutants each file gives, and which tests judge them, quickest killers first.
+"""What is mutated, how a sample is drawn, and which tests judge them, quickest killers first.
 
 A mutant of a package is judged by that package's own tests (without those that test the checkers by planted bugs, and those
 marked `full`), then, if it survives, by short simulations of whole clusters. Pure, but for reading the sources.
@@ -77,43 +77,23 @@ def sources(root: Path, packages: tuple[str, ...] = PACKAGES) -> dict[str, str]:
     return {path.relative_to(base).as_posix(): path.read_text(encoding="utf-8") for path in found}
 
 
-def shares(weights: Mapping[str, int], total: int) -> dict[str, int]:
-    """`total` split by weight, by largest remainder, none above its weight; ties go by name."""
-    whole = sum(weights.values())
-    total = min(total, whole)
-    exact = {name: total * weight / whole for name, weight in weights.items()} if whole else {}
-    given = {name: int(part) for name, part in exact.items()}
-    order = sorted(exact, key=lambda name: (given[name] - exact[name], name))
-    for name in order[: total - sum(given.values())]:
-        given[name] += 1
-    return given
-
-
 def sample(files: Mapping[str, str], total: int, seed: int) -> list[Mutation]:
-    """Mutations to try, at most one a line, spread over the files by their lines that can be mutated. One seed is one sample."""
-    lines: dict[str, dict[int, list[Mutation]]] = {}
+    """Draw `total` lines that can be mutated, all with the same probability, and one mutation of each.
+
+    The seed decides the sample, and a smaller sample is the beginning of a larger one.
+    """
+    lines: dict[tuple[str, int], list[Mutation]] = {}
     for file, source in files.items():
         for mutation in mutations(file, source):
-            lines.setdefault(file, {}).setdefault(mutation.line, []).append(mutation)
+            lines.setdefault((file, mutation.line), []).append(mutation)
+    draw = random.Random(seed)
     picked: list[Mutation] = []
-    for file, count in shares({file: len(found) for file, found in lines.items()}, total).items():
-        draw = random.Random(f"{seed}:{file}")
-        order = sorted(lines[file])
-        draw.shuffle(order)
-        taken: list[Mutation] = []
-        for line in order:
-            if len(taken) == count:
-                break
-            real = [mutation for mutation in _shuffled(draw, lines[file][line]) if is_change(files[file], mutation)]
-            taken += real[:1]
-        picked += sorted(taken)
+    for file, line in draw.sample(sorted(lines), len(lines)):
+        if len(picked) == total:
+            break
+        candidates = draw.sample(lines[file, line], len(lines[file, line]))
+        picked += [mutation for mutation in candidates if is_change(files[file], mutation)][:1]
     return picked
-
-
-def _shuffled(draw: random.Random, found: list[Mutation]) -> list[Mutation]:
-    found = list(found)
-    draw.shuffle(found)
-    return found
 
 
 def module_of(file: str) -> str:

@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from tests.mutation.argued import reason_for
-
-KILLED_PERCENT_LEAST = 80.0
+from tests.mutation.confidence import CONFIDENCE, interval
 
 
 class Result(NamedTuple):
@@ -45,6 +44,11 @@ def killed_percent(results: Sequence[Result]) -> float:
 def killed_percent_of_real(results: Sequence[Result], reason: Reason = reason_of) -> float:
     """Without those argued to be equivalent."""
     return killed_percent([result for result in results if not reason(result)])
+
+
+def interval_text(results: Sequence[Result]) -> str:
+    low, high = interval(sum(result.killed for result in results), len(results))
+    return f"{100 * CONFIDENCE:.0f} % confidence interval {100 * low:.1f} to {100 * high:.1f} %"
 
 
 def table(results: Sequence[Result], reason: Reason) -> list[str]:
@@ -106,7 +110,7 @@ def markdown(results: Sequence[Result], command: str, commit: str, reason: Reaso
             "",
             f"Commit: {commit}",
             "",
-            f"**Killed: {killed_percent(results):.1f} %** of {len(results)} sampled mutants; "
+            f"**Killed: {killed_percent(results):.1f} %** of {len(results)} sampled mutants ({interval_text(results)}); "
             f"{killed_percent_of_real(results, reason):.1f} % without those argued below to change nothing that matters.",
             "",
             *table(results, reason),

@@ -4,9 +4,11 @@
         [--write]
 
 Samples mutants (mutator.py, plan.py) of the last commit and judges each in a private copy (worker.py); the working tree is never
-touched. The default seed follows from the commit id, so nobody picks the sample. `--resume` keeps verdicts of earlier runs
-for files that did not change: kills always, survivals only while the package and its tests are the same. Exit code 0: at
-least 80 % were killed; 1: fewer; 2: the tests fail without any mutation, or a mutant was not what was tested.
+touched. The default seed follows from the commit id, so each commit has another sample, and nobody picks it. `--resume` keeps
+verdicts of earlier runs for files that did not change: kills always, survivals only while the package and its tests are the same.
+
+Exit code 1: the sample shows that the tests kill less than 80 % of all mutants (confidence.py). Exit code 2: the tests fail
+without any mutation, or a mutant was not what was tested.
 """
 
 from __future__ import annotations
@@ -30,17 +32,9 @@ ROOT = Path(__file__).resolve().parents[2]
 if str(ROOT) not in sys.path:
     sys.path.insert(0, str(ROOT))  # also when run as a script
 
-from tests.mutation import plan  # noqa: E402
+from tests.mutation import confidence, plan  # noqa: E402
 from tests.mutation.mutator import Mutation  # noqa: E402
-from tests.mutation.report import (  # noqa: E402
-    KILLED_PERCENT_LEAST,
-    Result,
-    killed_percent,
-    killed_percent_of_real,
-    markdown,
-    reason_of,
-    with_others,
-)
+from tests.mutation.report import Result, interval_text, markdown, reason_of, with_others  # noqa: E402
 
 CACHE = Path(__file__).with_name(".cache")
 RESULTS = Path(__file__).with_name("RESULTS.md")
@@ -87,7 +81,6 @@ class Bench:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            preexec_fn=lambda: os.nice(10),
         )
 
     def stop(self) -> None:
@@ -240,6 +233,9 @@ def run(options: argparse.Namespace, place: Path) -> int:
     commit = commit_id()
     seed = options.seed if options.seed is not None else int(commit[:8] or "0", 16)
     packages = (options.only,) if options.only else plan.PACKAGES
+    only = f" --only {options.only}" if options.only else ""
+    command = f"python -m tests.mutation.run --sample {options.sample} --seed {seed}{only}"
+    print(f"The seed is {seed}. To draw the same sample from the same sources, run: {command}", file=sys.stderr, flush=True)
     benches = [Bench(place / str(number)) for number in range(max(1, options.jobs))]
     benches[0].copy("" if options.working_tree else commit)
     limits = baseline(benches[0], packages)
@@ -255,8 +251,6 @@ def run(options: argparse.Namespace, place: Path) -> int:
         show(len(results), len(mutants), result)
     for bench in benches:
         bench.stop()
-    only = f" --only {options.only}" if options.only else ""
-    command = f"python -m tests.mutation.run --sample {options.sample} --seed {seed}{only}"
     page = markdown(results, command, "none: the working tree" if options.working_tree or not commit else commit)
     if options.write:
         written, *notes = RESULTS.read_text(encoding="utf-8").partition(NOTES) if RESULTS.exists() else ("",)
@@ -264,9 +258,10 @@ def run(options: argparse.Namespace, place: Path) -> int:
         RESULTS.write_text(whole + "".join(notes), encoding="utf-8")
     print(page)
     print(f"{time.monotonic() - began:.0f} s; {sum(result.cpu_s for result in results):.0f} s of CPU", file=sys.stderr)
-    share, real = killed_percent(results), killed_percent_of_real(results)
-    print(f"killed {share:.1f} % of {len(results)} ({real:.1f} % without those argued); asked for: {KILLED_PERCENT_LEAST:.0f} %")
-    return 0 if share >= KILLED_PERCENT_LEAST else 1
+    killed, total = sum(result.killed for result in results), len(results)
+    print(f"Killed {killed} of {total} with seed {seed} ({interval_text(results)}).")
+    print(f"Fewer than {confidence.kills_needed(total)} kills show that the tests miss the floor of {confidence.FLOOR:.0%}.")
+    return 0 if confidence.passes(killed, total) else 1
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

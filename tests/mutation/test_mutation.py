@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutation import argued, plan
+from tests.mutation import argued, confidence, plan
 from tests.mutation.mutator import Mutation, is_change, mutations
 from tests.mutation.report import Result, killed_percent, killed_percent_of_real, markdown, with_others
 from tests.mutation.run import ROOT, Bench
@@ -107,10 +107,23 @@ def test_a_change_that_is_none_or_no_python_is_not_counted() -> None:
     assert is_change(source, same._replace(text="2"))
 
 
-def test_shares_are_proportional_and_whole() -> None:
-    assert plan.shares({"a": 100, "b": 50, "c": 1}, 10) == {"a": 7, "b": 3, "c": 0}
-    assert plan.shares({"a": 2, "b": 1}, 99) == {"a": 2, "b": 1}
-    assert sum(plan.shares({"a": 7, "b": 7, "c": 7}, 10).values()) == 10
+def test_every_line_can_be_drawn_however_small_its_file() -> None:
+    files = {"large.py": "".join(f"x = {number}\n" for number in range(9)), "small.py": "y = 1\n"}
+    drawn = {(mutation.file, mutation.line) for seed in range(100) for mutation in plan.sample(files, 1, seed)}
+    assert len(drawn) == 10
+    assert plan.sample(files, 99, 1)[:3] == plan.sample(files, 3, 1)
+
+
+@pytest.mark.parametrize(("killed", "total", "bounds"), [(0, 10, (0, 0.3085)), (5, 10, (0.1871, 0.8129)), (10, 10, (0.6915, 1))])
+def test_the_interval_is_the_exact_binomial_one(killed: int, total: int, bounds: tuple[float, float]) -> None:
+    assert confidence.interval(killed, total) == pytest.approx(bounds, abs=1e-4)
+
+
+def test_a_sample_rarely_fails_at_the_floor_and_nearly_always_far_below_it() -> None:
+    most_that_fail = confidence.kills_needed(120) - 1
+    assert not confidence.passes(most_that_fail, 120) and confidence.passes(most_that_fail + 1, 120)
+    assert confidence.probability_of_at_most(most_that_fail, 120, confidence.FLOOR) <= 0.025
+    assert confidence.probability_of_at_most(most_that_fail, 120, 0.6) > 0.99
 
 
 def test_a_seed_is_a_sample_and_no_line_is_mutated_twice() -> None:
