@@ -26,6 +26,8 @@ mount -n -t tmpfs -o ro tmpfs /sys/fs/cgroup
 mount -n --bind ../lib /var/lib
 mount -n --bind ../../mnt /mnt
 """
+# A first deployment installs Patroni and the application's packages on each machine, and all machines share the host's cores.
+APPLY_DEADLINE_S = 3 * DEADLINE_S
 PROGRAMS = {"loggos": f'exec "{sys.executable}" -m loggos "$@"', "sudo": 'exec env -u LOGGOS_PROFILE "$@"'}
 
 
@@ -110,11 +112,12 @@ class Machine:
 
     def attempt(self, command, answer="y"):
         """Run a command on a terminal at which `answer` is typed, and return its exit code and all of its output."""
+        deadline_s = APPLY_DEADLINE_S if "loggos fleet apply" in command else DEADLINE_S
         keyboard, terminal = pty.openpty()
         with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb") as stdin:
             keys.write(f"{answer}\n".encode())
             streams = {"stdin": stdin, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "start_new_session": True}
-            done = subprocess.run([*self._shell, command], env=self.variables, text=True, timeout=3 * DEADLINE_S, **streams)
+            done = subprocess.run([*self._shell, command], env=self.variables, text=True, timeout=deadline_s, **streams)
         print(f"{time.strftime('%X')} {self.address}$ {command}\n{done.stdout[:3000]}", end="", flush=True)
         return done.returncode, done.stdout
 

@@ -115,8 +115,11 @@ class Harness:
         return shim, read_process(shim.parent)
 
     def start_leased(self, command, **fields):
-        """Start a task that prints, with a short lease, and return it with its processes, shim and runner."""
-        for lease_ms in (700, 5_000, 30_000):  # a slow machine gets longer ones
+        """Start a task that prints, with a short lease, and return it with its processes, shim and runner.
+
+        If the lease is nearly over by then, a longer one is tried. That repeats only the set-up, before the test's fault.
+        """
+        for lease_ms in (700, 5_000, 30_000):
             deadline_ms = self.client.now_ms() + lease_ms
             task = self.start(command, deadline_ms=deadline_ms, **fields)
             wait_for(lambda task=task: self.output(task) or self.wait(task, bool).phase == "ended")

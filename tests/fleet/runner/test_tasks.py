@@ -143,20 +143,21 @@ def test_a_task_that_runs_too_long_is_stopped(runner):
 
 
 def test_renewals_keep_a_lease_and_its_end_stops_the_task(runner):
-    """The warning comes an hour before the deadline here, so that a slow machine cannot make the kill overtake it."""
+    """The lease runs on the kernel's clock, so it is long enough for a busy machine to start two tasks and renew one.
+
+    The warning comes an hour before the deadline, so that the kill cannot overtake it.
+    """
     hour_ms = 3_600_000
-    for lease_ms in (500, 5_000, 30_000):  # a slow machine gets longer ones
-        expiry_ms = runner.client.now_ms() + lease_ms
-        lease = {"deadline_ms": expiry_ms + hour_ms, "warning_ms": hour_ms}
-        renewed = runner.start(["sleep", "600"], **lease)
-        expiring = runner.start(["sleep", "600"], **lease | {"deadline_ms": expiry_ms + hour_ms + 100})
-        runner.call("renew", {renewed: expiry_ms + 2 * hour_ms})
-        assert runner.ended(expiring).ending == "lease_expired"
-        assert runner.client.now_ms() >= expiry_ms
-        runner.call("stop", renewed)
-        if runner.ended(renewed).ending == "stopped":
-            return
-    pytest.fail("no renewal took effect")
+    runner.ended(runner.start(["true"]))  # the start of the runner does not count against the lease
+    expiry_ms = runner.client.now_ms() + 8_000
+    renewed = runner.start(["sleep", "600"], deadline_ms=expiry_ms + hour_ms, warning_ms=hour_ms)
+    runner.call("renew", {renewed: expiry_ms + 2 * hour_ms})
+    expiring = runner.start(["sleep", "600"], deadline_ms=expiry_ms + hour_ms + 100, warning_ms=hour_ms)
+    runner.running(expiring)
+    assert runner.ended(expiring).ending == "lease_expired"
+    assert runner.client.now_ms() >= expiry_ms
+    runner.call("stop", renewed)
+    assert runner.ended(renewed).ending == "stopped"
 
 
 def test_a_task_whose_lease_is_over_does_not_start(runner):

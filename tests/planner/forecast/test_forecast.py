@@ -64,17 +64,17 @@ def test_trends_are_followed_better_than_naive_and_covered(name: str) -> None:
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("name", LOADS)
 def test_coverage_over_many_seeds(name: str) -> None:
-    """These loads do not drift as real ones do, so the allowance for drift makes their intervals somewhat too wide."""
+    """These loads do not drift as real ones do, so the models' intervals are exact only without the allowance for that."""
     inside: list[list[float]] = [[], []]
     held = []
     for seed in range(20):
         values = hourly(100 + seed, 12 * 168 + 336, memory=0.3, **LOADS[name])
-        made, came = ahead_of(values[:-336], 336), values[-336:]
+        made, came = ahead_of(values[:-336], 336, allows_drift=False), values[-336:]
         for found, level in zip(inside, (0.8, 0.95), strict=True):
             low, high = made.intervals[level]
             found.append(float(((came >= low.values) & (came <= high.values)).mean()))
         held.append(float(came.max()) <= made.peak.hold.value)
-    assert 0.75 <= float(np.mean(inside[0])) <= 0.88 and 0.92 <= float(np.mean(inside[1])) <= 0.985
+    assert 0.75 <= float(np.mean(inside[0])) <= 0.86 and 0.92 <= float(np.mean(inside[1])) <= 0.975
     assert np.mean(held) >= 0.8
 
 

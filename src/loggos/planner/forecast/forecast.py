@@ -107,12 +107,14 @@ def forecast(
     paths: int = PATHS,
     force: bool = False,
     maximum: float | None = None,
+    allows_drift: bool = True,
 ) -> Forecast:
     """Forecast a time series for `lead_s` seconds (until ordered hardware arrives) and `horizon_s` seconds after that.
 
     Up to `paths` futures are simulated, and the capacity to provision is the `percentile` quantile of their peaks. `levels` are
     the confidence levels of the intervals. `force` allows forecasting beyond twice the length of the history. `maximum` caps the
-    forecast; it defaults to 100 for a percentage and 1 for a ratio. Raises InputError if the series or an argument is unusable.
+    forecast; it defaults to 100 for a percentage and 1 for a ratio. Without `allows_drift`, the intervals are those of the model
+    alone, which are too narrow for real loads. Raises InputError if the series or an argument is unusable.
     """
     _check_arguments(horizon_s, lead_s, levels, percentile, paths)
     finding_log = FindingLog()
@@ -131,7 +133,8 @@ def forecast(
     count = max(_PATHS_MIN, min(paths, FORECAST_SIMULATED_MAX // steps))
     model, median, futures = _simulate_best_model(tested, training, steps, count, rng, finding_log)
     extrapolate_peaks(futures, len(history.values), history.day, rng)
-    add_drift(futures, median, history.values, training.season, rng)
+    if allows_drift:
+        add_drift(futures, median, history.values, training.season, rng)
     yearly = np.ones(steps) if factors is None else factors.future
     futures *= yearly
     median = median * yearly
