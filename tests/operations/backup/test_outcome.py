@@ -6,7 +6,7 @@ import pytest
 
 from loggos.operations.backup.outcome import Outcome
 from loggos.operations.backup.schedule import HOUR_MS, Result, Step, recorded
-from loggos.operations.backup.schedule_health import backup_problems, destinations, summarize
+from loggos.operations.backup.schedule_health import BACKUP_METRICS, backup_problems, destinations, summarize
 from loggos.operations.backup.state_machine import BackupRow
 from tests.fleet.running import running_fleet
 from tests.operations.backup.test_schedule_plan import DAY_MS, EMPTY, START_MS, Timeline, kinds
@@ -41,6 +41,16 @@ def test_an_incomplete_backup_by_hand_is_a_problem_until_a_complete_one():
     ):
         status = recorded(status, step, result, START_MS)
         assert kinds(backup_problems(destinations(rows, [], [status]), START_MS)) == expected
+
+
+def test_the_metric_of_the_last_success_skips_an_incomplete_backup():
+    """https://github.com/creativeprojects/resticprofile/issues/88"""
+    (metric,) = (each for each in BACKUP_METRICS if each.name == "loggos_backup_last_success_timestamp_seconds")
+    whole = BackupRow("0", "/b", START_MS - DAY_MS, is_complete=True)
+    lacking = BackupRow("1", "/b", START_MS, is_complete=True)
+    status = recorded(EMPTY, Step.BACKUP, Result(name="1", warning=LACKING.warning), START_MS)
+    assert metric.read(destinations([whole, lacking], [], [status])) == {"/b": whole.began_wall_ms / 1000}
+    assert metric.read(destinations([lacking], [], [status])) == {"/b": 0}
 
 
 @pytest.mark.process

@@ -47,6 +47,12 @@ class Destination(msgspec.Struct, frozen=True):
         """When the newest complete backup began, or 0."""
         return next((each.began_wall_ms for each in self.backups if each.is_complete), 0)
 
+    @property
+    def incomplete(self) -> set[str]:
+        """The names of the stored backups that are known to lack the latest data of a database or volume."""
+        last = self.status.last  # A node of release 0.15 or earlier records only `warning`.
+        return {*self.status.incomplete, *([last.name] if last and self.status.warning else [])}
+
 
 class Summary(msgspec.Struct, frozen=True):
     """A schedule as it is shown. Its fields are keys of the JSON of `loggos backup schedule`."""
@@ -231,6 +237,11 @@ def _gauge(name: str, help_text: str, read: Callable[[Destination], float | None
     return MetricSpec("gauge", f"loggos_backup_{name}", help_text, by_location, ("location",))
 
 
+def _last_success_s(found: Destination) -> float:
+    incomplete = found.incomplete
+    return next((row.began_wall_ms for row in found.backups if row.is_complete and row.name not in incomplete), 0) / 1000
+
+
 def _failure_counts(found: list[Destination]) -> dict[str, float]:
     return {
         label_key(step, each.status.location): each.status.failures[step].count if step in each.status.failures else 0
@@ -240,7 +251,7 @@ def _failure_counts(found: list[Destination]) -> dict[str, float]:
 
 
 BACKUP_METRICS: Final = (
-    _gauge("last_success_timestamp_seconds", "When the last complete backup began, or 0.", lambda each: each.complete_ms / 1000),
+    _gauge("last_success_timestamp_seconds", "When the last complete backup began, or 0.", _last_success_s),
     _gauge(
         "last_verified_timestamp_seconds",
         "When a verification last succeeded, or 0.",

@@ -29,8 +29,7 @@ def list_backups(request: Request) -> View:
     backups = request.read("Backups", from_admin("backup/list", list[BackupRow]))
     complete = [each for each in backups if each.is_complete]
     found = request.read("Backup schedules", from_admin("backup/destinations", list[Destination]))
-    incomplete = {name for each in found for name in each.status.incomplete}
-    incomplete |= {each.status.last.name for each in found if each.status.last and each.status.warning}
+    incomplete = {name for each in found for name in each.incomplete}
     now_ms = time.time_ns() // 1_000_000
     search = request.text("search", "")
     variables = {
