@@ -1,4 +1,4 @@
-"""Runs `loggos` as a process of its own."""
+"""Runs `loggos`, in this process or as a process of its own."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ import json
 import os
 import pty
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
 from kazoo.client import KazooClient
+from typer.testing import CliRunner, Result
 
+from loggos.cli.main import build_app
 from loggos.host.processes import child_environment
+from tests.cli.forked import LOGGOS, run_loggos
 
-LOGGOS = [sys.executable, "-m", "loggos"]
 DEADLINE_S = 300
 OWN_CLUSTER = ("LOGGOS_CLUSTER", "LOGGOS_KAFKA", "LOGGOS_PROFILE")
 
@@ -41,11 +42,14 @@ def variables(**values: str | None) -> Iterator[None]:
         os.environ.update(former)
 
 
+def invoke(words: list[str], input: str | bytes | None = None, **options: Any) -> Result:
+    """Run a command in this process. Only that command is built, because building all of them takes a quarter of a second."""
+    return CliRunner().invoke(build_app((), words), words, input, **options)
+
+
 def loggos(*words: str, code: int = 0, stdin: bytes = b"", **variables: str) -> subprocess.CompletedProcess[bytes]:
     """Run a command to its end, and check its exit code."""
-    done = subprocess.run(
-        [*LOGGOS, *words], input=stdin, capture_output=True, env=environment(**variables), timeout=DEADLINE_S, check=False
-    )
+    done = run_loggos(words, environment(**variables), DEADLINE_S, input=stdin, text=False)
     assert done.returncode == code, done
     return done
 

@@ -10,18 +10,16 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
 from loggos.base.errors import LoggosError
-from loggos.cli.main import build_app
 from loggos.client.resolver.listeners import ask
 from loggos.node.config import parse_address
 from loggos.testing import Cluster, start_cluster
+from tests.cli.kit import invoke
 from tests.cli.test_status import answering, conf
 from tests.client.providers import free_port
 
 confluent_kafka = pytest.importorskip("confluent_kafka")
-app = build_app()
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 
 
@@ -33,7 +31,7 @@ def cluster() -> Iterator[Cluster]:
 
 def run(cluster: Cluster, *words: str) -> str:
     """What it prints. LoggosError: what it refuses."""
-    result = CliRunner().invoke(app, [*words, "--cluster", cluster.hosts], catch_exceptions=True)
+    result = invoke([*words, "--cluster", cluster.hosts], catch_exceptions=True)
     if isinstance(result.exception, LoggosError):
         raise result.exception
     assert result.exit_code == 0, result.output
@@ -115,7 +113,7 @@ def test_a_partition_and_a_group_say_why(cluster: Cluster) -> None:
 
 
 def test_lines_are_sent_and_printed(cluster: Cluster) -> None:
-    sent = CliRunner().invoke(app, ["topic", "send", "words", "--cluster", cluster.hosts, "--key", "k"], input="one\ntwo\n")
+    sent = invoke(["topic", "send", "words", "--cluster", cluster.hosts, "--key", "k"], input="one\ntwo\n")
     assert sent.exit_code == 0, sent.output
     assert run(cluster, "topic", "tail", "words", "--from", "earliest", "--quiet", "1") == "one\ntwo\n"
     first = json.loads(run(cluster, "topic", "tail", "words", "--from", "earliest", "--quiet", "1", "--json").splitlines()[0])
@@ -124,14 +122,14 @@ def test_lines_are_sent_and_printed(cluster: Cluster) -> None:
 
 def send(cluster: Cluster, name: str, lines: bytes, *words: str) -> None:
     command = ["topic", "send", name, "--cluster", cluster.hosts, *words]
-    assert CliRunner().invoke(app, command, input=lines, catch_exceptions=False).exit_code == 0
+    assert invoke(command, input=lines, catch_exceptions=False).exit_code == 0
 
 
 def test_send_and_tail_keep_every_byte(cluster: Cluster) -> None:
     lines = b"caf\xe9\r\n\n\x00\xff\xfe\n \ta\rb\x0b\x85 \n"
     send(cluster, "binary", lines, "--key", os.fsdecode(b"\xff"))
     tail = ["topic", "tail", "binary", "--from", "earliest", "--quiet", "0"]
-    assert CliRunner().invoke(app, [*tail, "--cluster", cluster.hosts]).stdout_bytes == lines
+    assert invoke([*tail, "--cluster", cluster.hosts]).stdout_bytes == lines
     first, second, *_ = map(json.loads, run(cluster, *tail, "--json").splitlines())
     assert [base64.b64decode(first[field]) for field in ("key_base64", "value_base64")] == [b"\xff", b"caf\xe9\r"]
     assert "value_base64" not in second
@@ -157,7 +155,7 @@ def test_send_uses_the_chosen_partitioner(cluster: Cluster) -> None:
 def test_the_broker_is_found_although_the_console_is_unreachable(cluster: Cluster) -> None:
     own = ask(*parse_address(cluster.hosts), None, b"conf", 60.0, 60.0)
     with answering() as console, answering(conf=own + conf(console)) as port:
-        result = CliRunner().invoke(app, ["topic", "ls", "--json", "--cluster", f"127.0.0.1:{port}"], catch_exceptions=False)
+        result = invoke(["topic", "ls", "--json", "--cluster", f"127.0.0.1:{port}"], catch_exceptions=False)
     assert json.loads(result.output) == json_of(cluster, "topic", "ls")
 
 
@@ -170,4 +168,4 @@ def test_what_is_not_there_is_said(cluster: Cluster) -> None:
 
 def test_why_says_so_when_no_node_answers() -> None:
     with pytest.raises(LoggosError, match="cannot connect to"):
-        CliRunner().invoke(app, ["topic", "why", "orders/0", "--cluster", f"127.0.0.1:{free_port()}"], catch_exceptions=False)
+        invoke(["topic", "why", "orders/0", "--cluster", f"127.0.0.1:{free_port()}"], catch_exceptions=False)

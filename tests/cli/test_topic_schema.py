@@ -4,11 +4,9 @@ import json
 from types import SimpleNamespace
 
 import pytest
-from typer.testing import CliRunner
 
 from loggos.analytics.decoding import readable
 from loggos.base.errors import LoggosError
-from loggos.cli.main import build_app
 from loggos.cli.record_options import schema_options
 from loggos.client import kafka_admin
 from loggos.protocols.kafka.client import Kafka, KafkaFailure
@@ -16,9 +14,8 @@ from loggos.protocols.kafka.errors import KafkaError
 from loggos.protocols.kafka.topic_config import SCHEMA
 from loggos.streams.kafka.configs import require_schema_level
 from loggos.testing import start_cluster
-from tests.cli.kit import on_terminal
+from tests.cli.kit import invoke, on_terminal
 
-app = build_app()
 STORED = '{"columns":"id bigint"}'
 AVRO = {"type": "record", "name": "Town", "fields": [{"name": "id", "type": "long"}, {"name": "name", "type": "string"}]}
 TOWN = b"\x0e\x0eZ\xc3\xbcrich"
@@ -37,7 +34,7 @@ def admin(servers):
 
 
 def run(servers, command, *words, stdin=b""):
-    result = CliRunner().invoke(app, ["topic", *command.split(), *words, "--kafka", servers], stdin, catch_exceptions=False)
+    result = invoke(["topic", *command.split(), *words, "--kafka", servers], stdin, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result
 
@@ -114,7 +111,7 @@ def test_tail_decodes_for_people_and_keeps_the_bytes_for_scripts(servers, tmp_pa
 def test_a_mirror_copies_the_schema_to_loggos(servers, admin):
     kafka_admin.create(admin, "copied", 1, 1, {SCHEMA: STORED})
     with start_cluster(kafka=True) as target, Kafka(target.kafka, 60) as there:
-        CliRunner().invoke(app, ["topic", "mirror", "copied", "--from", servers, "--to", target.kafka], catch_exceptions=False)
+        invoke(["topic", "mirror", "copied", "--from", servers, "--to", target.kafka], catch_exceptions=False)
         assert kafka_admin.topic_schema(there, "copied") == STORED
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +17,7 @@ from loggos.fleet.workloads import Kind, WorkloadSpec
 from loggos.host.processes import child_environment, is_running
 from loggos.security.profile import load_profile
 from loggos.testing import Cluster, start_cluster
+from tests.cli.forked import run_loggos
 from tests.waiting import wait_for
 
 DEADLINE_S = 90.0
@@ -50,9 +50,7 @@ class RunningFleet:
 
     def cli(self, *words: str, cwd: Path | None = None, input: str = "", check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run `loggos WORDS` against this cluster. With `check`, it must exit with 0."""
-        command = [sys.executable, "-m", "loggos", *words]
-        options: dict[str, Any] = {"cwd": cwd, "env": self.environment, "timeout": self.command_s}
-        done = subprocess.run(command, input=input, capture_output=True, text=True, check=False, **options)
+        done = run_loggos(words, self.environment, self.command_s, cwd, input)
         assert not check or done.returncode == 0, f"exit code {done.returncode}\n{done.stdout}{done.stderr}"
         return done
 

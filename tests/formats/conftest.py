@@ -1,11 +1,10 @@
 """One cluster for each file of tests that read formats through SQL and tables."""
 
-import subprocess
-import sys
-
 import pytest
 
+from loggos.host.processes import child_environment
 from loggos.testing import start_cluster
+from tests.cli.forked import run_loggos
 
 
 class Reader:
@@ -17,8 +16,7 @@ class Reader:
         self._client = client
 
     def run(self, *arguments):
-        command = [sys.executable, "-m", "loggos", *arguments, "--cluster", self._hosts]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        done = run_loggos([*arguments, "--cluster", self._hosts], child_environment(), 300)
         assert done.returncode == 0, done.stderr
 
     def rows(self, query):

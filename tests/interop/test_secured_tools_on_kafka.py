@@ -8,25 +8,23 @@ import pytest
 from confluent_kafka.admin import AdminClient, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
-from typer.testing import CliRunner
 
 from loggos.base.errors import LoggosError
-from loggos.cli.main import build_app
 from loggos.security.certificates import create_authority, issue_certificate
 from loggos.security.kafka_settings import librdkafka_settings
+from tests.cli.kit import invoke
 from tests.interop import kafka
 from tests.reserved_ports import free_ports
 from tests.security.secured import secured_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.full]
-app = build_app()
 PASSWORD = "a=b,c d#"
 USER = {"security.protocol": "SASL_SSL", "sasl.mechanism": "PLAIN", "sasl.username": "reader", "sasl.password": PASSWORD}
 CERTIFICATE = {"security.protocol": "SSL", "ssl.certificate.location": "{}/own.pem", "ssl.key.location": "{}/own.pem"}
 
 
 def run(*words, stdin=b""):
-    result = CliRunner().invoke(app, words, stdin, catch_exceptions=False)
+    result = invoke(words, stdin, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result
 

@@ -9,14 +9,13 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner, Result
+from typer.testing import Result
 
 from loggos.base.errors import LoggosError
-from loggos.cli.main import build_app
+from tests.cli.kit import invoke
 from tests.interop import kafka
 
 topics = pytest.importorskip("loggos.client.streams.topic")
-app = build_app()
 pytestmark = [pytest.mark.process, pytest.mark.interop, pytest.mark.slow]
 LINES = b"caf\xe9\r\n\n\x00\xff\n"
 
@@ -30,7 +29,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def run(servers: str, command: str, lines: bytes = b"") -> Result:
-    result = CliRunner().invoke(app, [*command.split(), "--kafka", servers], input=lines, catch_exceptions=False)
+    result = invoke([*command.split(), "--kafka", servers], input=lines, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result
 
@@ -75,7 +74,7 @@ def test_sql(servers: str) -> None:
 
     write_history(servers, "history")
     words = ["sql", "SELECT partition, offset, key, n FROM topics.history ORDER BY ALL", "--json", "--kafka", servers]
-    rows = json.loads(CliRunner().invoke(app, words, catch_exceptions=False).stdout)
+    rows = json.loads(invoke(words, catch_exceptions=False).stdout)
     assert [tuple(row.values()) for row in rows] == plain_read(servers, "history")
     assert run(servers, "sql --since 1h --format csv", b"SELECT count(*) AS n FROM topics.history").stdout == f"n\n{len(rows)}\n"
     assert "history" in run(servers, "sql", b"FROM system.partitions; FROM system.groups; FROM latest.history").stdout

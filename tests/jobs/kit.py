@@ -1,8 +1,6 @@
 """Jobs that many tests run, and how their output is looked at."""
 
 import os
-import subprocess
-import sys
 from collections import Counter
 from contextlib import chdir, contextmanager
 from pathlib import Path
@@ -11,6 +9,7 @@ import fsspec
 
 import loggos
 from loggos.host.processes import child_environment
+from tests.cli.forked import run_loggos
 
 SMALL = {"split_bytes": 3_000, "reducers": 3}
 
@@ -94,7 +93,6 @@ def outcome(job, output, input="in", **options):
 
 def command(*words, code=0, **environment):
     """What `loggos` says."""
-    given = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "env": child_environment() | environment}
-    done = subprocess.run([sys.executable, "-m", "loggos", *words], check=False, **given)
-    assert done.returncode == code, done.stdout
-    return done.stdout
+    done = run_loggos(words, child_environment() | environment, 600)
+    assert done.returncode == code, done.stderr + done.stdout
+    return done.stderr + done.stdout

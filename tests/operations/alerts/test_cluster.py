@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 
 import psutil
 import pytest
 
 from loggos.client.admin_api import AdminClient
+from loggos.host.processes import child_environment
 from loggos.operations.problems.kinds import problem
 from loggos.security.profile import load_profile
 from loggos.testing import start_cluster
 from tests.chaos.test_disks import ended
 from tests.chaos.volumes import fill, small_volume
+from tests.cli.forked import run_loggos
 from tests.interop.cluster import Cluster
 from tests.operations.receivers import MailServer, Webhook
 
@@ -35,8 +36,7 @@ class Operator:
         return cls(AdminClient(profile.consoles, profile), "--profile", cluster.profile)
 
     def alert(self, *words, stdin="", code=0):
-        command = [sys.executable, "-m", "loggos", "alert", *words, *self._flags]
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=200, check=False)
+        done = run_loggos(["alert", *words, *self._flags], child_environment(), 200, input=stdin)
         assert done.returncode == code, done.stderr
         assert TOKEN not in done.stdout + done.stderr
         return done.stderr if code else done.stdout

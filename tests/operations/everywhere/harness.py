@@ -11,18 +11,18 @@ from __future__ import annotations
 
 import html
 import json
-import os
 import re
 import subprocess
-import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from loggos.host.processes import child_environment
 from loggos.security.basic_auth import format_basic
 from loggos.security.profile import load_profile
+from tests.cli.forked import run_loggos
 from tests.operations.receivers import Inbox, MailServer, Webhook
 from tests.ui.consoles import fetch, running_console, token_of
 
@@ -83,9 +83,7 @@ class Watch:
         """Run `loggos WORDS` as the administrator."""
         target = {"LOGGOS_CLUSTER": ",".join(node["zookeeper"] for node in self.cluster.nodes)}
         target |= {"LOGGOS_PROFILE": self.cluster.profile} if self.cluster.profile else {}
-        command = [sys.executable, "-m", "loggos", *words]
-        options: dict[str, Any] = {"env": os.environ | target, "input": input, "timeout": DEADLINE_S}
-        done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+        done = run_loggos(words, child_environment() | target, DEADLINE_S, input=input)
         assert not check or done.returncode == 0, done.stdout + done.stderr
         return done
 
