@@ -75,6 +75,6 @@ def test_the_prompt_waits_for_a_semicolon_outside_quotes():
         ("count(_key), count(DISTINCT _key), rank() OVER (PARTITION BY _key), _key IS NULL", set()),
     ],
 )
-def test_the_uses_of_a_tables_key_are_told_apart(use, expected):
+def test_the_uses_of_a_tables_key_are_distinguished(use, expected):
     traits = set(traits_of(words_of(f"SELECT {use} FROM tables.t")))
     assert traits & {KEY_AS_BYTES, KEY_AS_JSON, KEY_IS_READ, KEY_PASSED_ON} == expected

@@ -82,7 +82,6 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
 
 # The implementations of the Spawner port, and what runs beneath it.
 BARE_TASKS: dict[tuple[str, str], str] = {
-    ("src/loggos/bench/micro/slot.py", "MemorySpawner.spawn"): "the Spawner interface itself, for nodes in memory",
     (
         "src/loggos/bench/relay.py",
         "RelayedConnection.connection_made",
@@ -120,6 +119,7 @@ DIALECT: dict[tuple[str, str], str] = {
     ("docs/internals/glossary.md", "founding"): "explains that key",
     ("tests/app/test_metrics.py", "mended"): "a metric of release 0.1",
     ("tests/release/recorded/0ca8ef90.txt", "mended"): "the same",
+    ("tests/release/recorded/ea337513.txt", "mended"): "the same",
     ("tests/jobs/test_engines.py", "told"): "an argument of release 0.1",
     ("tests/node/test_cluster_identity.py", "mend"): "the key of a hint in node.log",
     ("tests/node/test_startup.py", "mend"): "the same",
