@@ -1,5 +1,5 @@
 # Aliases only: dev.py does the work, and needs no make.
 PYTHON ?= python3
-.PHONY: tour test test-all test-full check docs sim bench venv
-tour test test-all test-full check docs sim bench venv:
+.PHONY: tour test test-gates test-all test-full check docs sim bench release venv
+tour test test-gates test-all test-full check docs sim bench release venv:
 	@$(PYTHON) dev.py $@ $(ARGS)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs all development tasks: `python3 dev.py tour | test | test-all | test-full | check | docs | sim | bench | venv`.
+"""Runs all development tasks. `python3 dev.py --help` lists them.
 
 The script needs only the standard library, and uses Loggos only through its command line. It sets up .venv without root, a
 compiler or make, and updates it only when pyproject.toml, constraints.txt or the interpreter changes. Every failure prints one
@@ -23,7 +23,6 @@ PYTHON_MIN = (3, 11)
 PURE_SOURCES = "hdfs,docopt"  # published without wheels
 EXTRAS = "dev"
 TEST_PROCESSES_MAX = 4  # more processes would only wait for the disk that real nodes sync to
-TIERS = {"quick": "not slow and not full", "slow": "slow and not full", "all": "not full", "full": "full"}  # as pytest's -m
 SERIAL_OPTIONS = {"-s", "--capture=no", "--pdb", "--trace", "--collect-only", "--co"}
 STAMP_VERSION = "1"  # increment when the setup procedure changes
 PIP = ["-m", "pip", "--disable-pip-version-check", "--no-input"]
@@ -114,7 +113,7 @@ class Venv:
         started = time.monotonic()
         if not os.access(self.root, os.W_OK):
             raise DevError("cannot create .venv: %s is not writable; use a checkout that you own" % self.root)
-        print_status("dev.py: setting up .venv (needed once; takes about a minute)")
+        print_status("dev.py: setting up .venv (needed once; takes two or three minutes)")
         if self.is_moved() or not self.has_pip():
             self.create()
         self.install()
@@ -265,7 +264,7 @@ def check_steps(venv: "Venv") -> "list[tuple[str, list[str]]]":
         ("types", [os.path.join(venv.bin, "mypy")]),
         ("layers", [os.path.join(venv.bin, "lint-imports"), "--no-logo"]),
         ("api", [venv.python, "-m", "tests.release.public_api"]),
-        ("tidy", pytest(venv, "-q", "--tb=short", "-m", "not full", "tests/tidy")),
+        ("tidy", pytest(venv, "-q", "--tb=short", "--tiers=quick,gate,slow", "tests/tidy")),
     ]
 
 
@@ -324,18 +323,18 @@ def do_bench(venv: "Venv", arguments: "list[str]") -> "int":
     return exec_command(loggos(venv, "bench", *arguments))
 
 
-def test_arguments(tier: "str", arguments: "list[str]", cores: "int") -> "list[str]":
-    """Return the arguments for pytest: the tests of `tier`, in parallel, then the user's arguments, which take precedence.
+def test_arguments(tiers: "str", arguments: "list[str]", cores: "int") -> "list[str]":
+    """Return the arguments for pytest: the tests of `tiers`, in parallel, then the user's arguments, which take precedence.
 
     A test that is named with `::` runs regardless of its tier. It runs in one process, as do runs that need the terminal.
     """
     if any("::" in argument for argument in arguments):
         return arguments
-    selection = ["-m", TIERS[tier]]
+    selection = ["--tiers=" + tiers]
     if SERIAL_OPTIONS.intersection(arguments):
         return selection + arguments
     # The slow tests often wait for servers, so one more process than cores keeps the cores busy.
-    processes = min(cores if tier == "quick" else cores + 1, TEST_PROCESSES_MAX)
+    processes = min(cores if tiers == "quick" and "--changed" not in arguments else cores + 1, TEST_PROCESSES_MAX)
     # The tests of one file share servers, so they stay in one process, unless that would leave the other processes idle.
     files = [argument for argument in arguments if argument.endswith(".py")]
     distribution = "worksteal" if 0 < len(files) < processes else "loadfile"
@@ -346,10 +345,12 @@ def do_test(venv: "Venv", arguments: "list[str]") -> "int":
     return exec_command(pytest(venv, *test_arguments("quick", arguments, os.cpu_count() or 1)))
 
 
+def do_test_gates(venv: "Venv", arguments: "list[str]") -> "int":
+    return exec_command(pytest(venv, *test_arguments("gate", arguments, os.cpu_count() or 1)))
+
+
 def do_test_all(venv: "Venv", arguments: "list[str]") -> "int":
-    tier = "slow" if "--slow-only" in arguments else "all"
-    arguments = [argument for argument in arguments if argument != "--slow-only"]
-    return exec_command(pytest(venv, *test_arguments(tier, arguments, os.cpu_count() or 1)))
+    return exec_command(pytest(venv, *test_arguments("quick,gate,slow", arguments, os.cpu_count() or 1)))
 
 
 def do_test_full(venv: "Venv", arguments: "list[str]") -> "int":
@@ -364,21 +365,28 @@ def do_docs(venv: "Venv", arguments: "list[str]") -> "int":
     return subprocess.call([venv.python, "-m", "tests.docs.generate"], cwd=ROOT)
 
 
+def do_release(venv: "Venv", arguments: "list[str]") -> "int":
+    return exec_command([venv.python, "-m", "tests.release.publish", *arguments])
+
+
 COMMANDS = {
     "tour": (do_tour, "run the guided tour: a three-node cluster on this machine, with injected faults"),
-    "test": (do_test, "run the quick tests, which need only Python; arguments go to pytest"),
-    "test-all": (do_test_all, "run the quick and slow tests (--slow-only: just the slow); other arguments go to pytest"),
-    "test-full": (do_test_full, "run check, tour, all tests, seeds and mutation tests; resumes the previous run (see --help)"),
+    "test": (do_test, "run the quick tests, which need only Python (--changed: also the slow tests of your change)"),
+    "test-gates": (do_test_gates, "run the slow tests that guard the promises of the README and the guarantees"),
+    "test-all": (do_test_all, "run the quick tests, the gates and all slow tests"),
+    "test-full": (do_test_full, "run the nightly jobs, or the named ones: all that CI leaves out (see --help)"),
     "check": (do_check, "run ruff, mypy --strict, and the layer, API and tidy checks; takes under a minute"),
     "docs": (do_docs, "generate the commands, configuration, metrics and Python API pages in docs/reference"),
     "sim": (do_sim, "run `loggos sim` with the given arguments, to explore seeds in the simulator"),
     "bench": (do_bench, "run `loggos bench` with the given arguments, to compare Loggos with another system"),
+    "release": (do_release, "run CI, build and check the packages, and tag the commit; nothing is uploaded"),
     "venv": (do_venv, "set up .venv and print its path"),
 }
 
 
 def usage() -> "str":
     rows = ["  %-10s %s" % (name, text) for name, (_, text) in COMMANDS.items()]
+    rows += ["", "The arguments of test, test-gates and test-all go to pytest."]
     return "usage: python3 dev.py COMMAND [ARGUMENTS]\n\n" + "\n".join(rows)
 
 

@@ -1,4 +1,4 @@
-"""What every test run shares: the hypothesis profiles, the tiers, and the ledger that lets no test be skipped in silence.
+"""What every test run shares: the hypothesis profiles, the selection of tests, and the ledger of skipped tests.
 
 Profiles are deterministic: a property test draws the same examples in every run. `--hypothesis-profile=full` (dev.py test-full)
 draws more of them.
@@ -17,8 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests import tiers
-from tests.file_order import FileOrder
+from tests import changes, costs, gates, tiers
 from tests.scale import SCALE
 from tests.skip_ledger import Row, Skip, parse, unexpected
 
@@ -105,9 +104,32 @@ def reason_of(report: pytest.TestReport | pytest.CollectReport) -> str:
     return str(report.longrepr)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("the selection of Loggos's tests")
+    group.addoption("--tiers", default=",".join(tiers.TIERS), help="run only these tiers [default: %(default)s]")
+    group.addoption("--changed", action="store_true", help="also run the slow tests of what has changed, within a budget")
+    group.addoption("--base", default="", help="the commit with which --changed compares [default: origin, or the last release]")
+    group.addoption("--record-costs", action="store_true", help="write the time of each file that ran into tests/costs.txt")
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    config.pluginmanager.register(SkipLedger(parse(LEDGER.read_text(encoding="utf-8"))), "skip-ledger")
-    config.pluginmanager.register(tiers.Tiers(tiers.parse(tiers.TABLE.read_text(encoding="utf-8"))), "tiers")
-    config.option.loadscopereorder = False  # or pytest-xdist would order the files again
+    register, recorded = config.pluginmanager.register, costs.load()
+    wanted = set(config.option.tiers.split(","))
+    if not wanted <= set(tiers.TIERS):
+        raise pytest.UsageError(f"--tiers={config.option.tiers} names an unknown tier; the tiers are {', '.join(tiers.TIERS)}")
+    changed = []
     if hasattr(config, "workerinput"):  # a process of a parallel run
-        config.pluginmanager.register(FileOrder(), "file-order")
+        changed = config.workerinput.get("changed", [])
+    elif config.option.record_costs:
+        if config.option.changed or config.option.keyword or config.option.markexpr or "::" in " ".join(config.args):
+            raise pytest.UsageError("--record-costs measures whole files: use it without --changed, -k, -m and `::`")
+        register(costs.Recorder(wanted), "cost-recorder")
+    elif config.option.changed:
+        plugin = changes.ChangedTests(config.option.base, recorded, wanted)
+        register(plugin, "changed-tests")
+        changed = list(plugin.choice.chosen)
+    rows = tiers.parse(tiers.TABLE.read_text(encoding="utf-8"))
+    register(tiers.Tiers(rows, gates.node_ids(gates.load()), wanted, changed), "tiers")
+    register(costs.FileOrder(recorded), "file-order")
+    register(SkipLedger(parse(LEDGER.read_text(encoding="utf-8"))), "skip-ledger")
+    config.option.loadscopereorder = False  # or pytest-xdist would order the files again

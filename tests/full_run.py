@@ -1,172 +1,121 @@
-"""Runs every check, test and search, and continues where the previous run failed or was interrupted."""
+"""Runs what CI leaves out, as independent jobs of at most 45 minutes each on two cores. No job runs a gate."""
 
 from __future__ import annotations
 
 import argparse
-import hashlib
+import json
 import os
-import shutil
 import subprocess
 import sys
 import time
-from collections import Counter
-from pathlib import Path
-from typing import NamedTuple
 
 import dev
-import pytest
 
-from tests.mutation.run import CACHE as MUTATION_CACHE
-from tests.progress import Progress
+from tests.changes import GUESTS, ROOT, all_test_files
 from tests.scale import SCALE_VARIABLE
 
-ROOT = Path(__file__).resolve().parents[1]
-RECORD = ROOT / ".test-full.jsonl"
-GUESTS = "tests/guest"
-SEEDS, MUTANTS = 30, 40  # at scale 1
-MUTATION_SEED = 3003295323  # fixed, because the share killed of 40 mutants varies by several points between samples
+JOB_MAX_S = 45 * 60
+SEEDS, MUTANTS = 30, 120  # at scale 1
 CORES = os.cpu_count() or 1
-FULL_WORKERS = ("-n", "6")  # many of these tests wait for leases and alerts, which would leave cores idle
-GUEST_WORKERS = ("-n", str(min(CORES, 2)), "--dist", "worksteal")  # a guest needs a core, and up to 4 GB
+# The jobs of each tier, with the prefixes of their files below tests/. The longest matching prefix applies.
+JOBS = {
+    "slow": {
+        "slow-platform": ("fleet/", "operations/", "members/", "keys/", "security/", "docs/", "ui/", "chaos/", "guest/"),
+        "slow-services": ("",),
+    },
+    "full": {
+        "consensus": ("consensus/", "node/", "storage/", "mutation/"),
+        "simulator": ("sim/", "tickets/"),
+        "chaos": ("chaos/",),
+        "upgrades": ("chaos/test_released", "chaos/test_old_node", "chaos/test_upgrade", "release/"),
+        "clients": ("client/", "cli/", "testing/"),
+        "interop": ("interop/", "formats/"),
+        "streams": ("streams/",),
+        "data": ("files/", "jobs/", "sql/", "tables/"),
+        "fleet": ("fleet/",),
+        "fleet-simulator": ("fleet/simulation/", "fleet/machine/"),
+        "databases": ("fleet/postgres/",),
+        "operations": ("operations/",),
+        "backups": ("operations/backup/", "operations/migration/", "operations/erasure/"),
+        "procedures": ("docs/",),
+        "members": ("members/", "security/"),
+        "console": ("ui/",),
+        "guests": ("guest/",),
+        "guests-lifecycle": ("guest/test_one_machine", "guest/test_three_machines"),
+        "others": ("",),
+    },
+}
 
 
-class Step(NamedTuple):
-    name: str
-    command: list[str]
-    per_test: bool = False  # the command is pytest, and resumes test by test
-    cheap: bool = False  # it runs again whenever the tree has changed
+def files_of(tier: str) -> dict[str, list[str]]:
+    """The test files of each job of a tier."""
+    owners = {f"tests/{prefix}": job for job, prefixes in JOBS[tier].items() for prefix in prefixes}
+    files: dict[str, list[str]] = {job: [] for job in JOBS[tier]}
+    for file in all_test_files():
+        files[owners[max(filter(file.startswith, owners), key=len)]].append(file)
+    return files
 
 
-def pytest_step(name: str, *arguments: str) -> Step:
-    return Step(name, dev.pytest(dev.Venv(), "-q", "--hypothesis-profile=full", *arguments), per_test=True)
+def pytest_command(tier: str, files: list[str]) -> list[str]:
+    are_guests = all(file.startswith(GUESTS) for file in files)
+    spread = ["-n", str(min(CORES, 2)), "--dist", "worksteal"] if are_guests else []  # a guest needs a core, and up to 4 GB
+    return dev.pytest(dev.Venv(), "-q", "--hypothesis-profile=full", *dev.test_arguments(tier, [*spread, *files], CORES))
 
 
-def tier_step(name: str, tier: str, *arguments: str) -> Step:
-    """The guests are left out, because each needs a whole core."""
-    return pytest_step(name, *dev.test_arguments(tier, [f"--ignore={GUESTS}", *arguments], CORES))
-
-
-def all_steps(scale: int) -> list[Step]:
+def commands(scale: int) -> dict[str, list[str]]:
+    """The command of each job."""
     venv = dev.Venv()
     seeds = dev.loggos(venv, "sim", "--seeds", f"0..{SEEDS * scale - 1}")
-    mutation = ["--sample", str(MUTANTS * scale), "--jobs", str(CORES), "--resume", "--working-tree"]
-    return [
-        *(Step(name, command, cheap=True) for name, command in dev.check_steps(venv)),
-        Step("tour", dev.loggos(venv, "tour")),
-        tier_step("quick", "quick", "--ignore=tests/tidy", "tests"),
-        tier_step("slow", "slow", "--ignore=tests/tidy", "tests"),
-        tier_step("full", "full", *FULL_WORKERS, "tests"),
-        pytest_step("guests", *GUEST_WORKERS, GUESTS),
-        Step("seeds", seeds),
-        Step("raft-seeds", [*seeds, "--consensus", "raft"]),
-        Step("lowest", [venv.python, "-m", "tests.release.installed", "lowest"]),
-        Step("newest", [venv.python, "-m", "tests.release.installed", "newest"]),
-        Step("mutation", [venv.python, "-m", "tests.mutation.run", "--seed", str(MUTATION_SEED), *mutation]),
-    ]
+    return {
+        **{job: pytest_command(tier, files) for tier in JOBS for job, files in files_of(tier).items()},
+        "properties": [*pytest_command("quick", ["tests"]), "-m", "hypothesis"],  # with more examples than CI draws
+        "seeds": seeds,
+        "raft-seeds": [*seeds, "--consensus", "raft"],
+        "lowest": [venv.python, "-m", "tests.release.installed", "lowest"],
+        "newest": [venv.python, "-m", "tests.release.installed", "newest"],
+        "mutation": [venv.python, "-m", "tests.mutation.run", "--sample", str(MUTANTS * scale), "--jobs", str(CORES)],
+    }
 
 
-def select_steps(names: list[str], scale: int) -> list[Step]:
-    """The named steps, then the `full` tests of the named paths. Raises ValueError for a name that is neither."""
-    steps = all_steps(scale)
-    known = [step.name for step in steps]
-    if "tests" in names:
-        names = [*names, "tidy", "quick", "slow", "full", "guests"]
-    paths = [os.path.relpath(ROOT / name, ROOT) for name in names if name not in (*known, "tests")]
-    for path in paths:
-        if not path.startswith("tests/") or not (ROOT / path).exists():
-            raise ValueError(f"{path} is neither a step nor a path below tests/; the steps are: {', '.join(known)}, tests")
-    steps = [step for step in steps if not names or step.name in names]
-    guests = [path for path in paths if Path(path).is_relative_to(GUESTS)]
-    if others := [path for path in paths if path not in guests]:
-        steps.append(tier_step(" ".join(others), "full", *others))
-    if guests:
-        steps.append(pytest_step(" ".join(guests), *GUEST_WORKERS, "-m", "full", *guests))
-    return steps
+def run(jobs: dict[str, list[str]], scale: int) -> int:
+    """Run the jobs in turn, also after a failure, and return the exit code."""
+    rows, failed = [], []
+    for name, command in jobs.items():
+        dev.print_status(f"\n== {name}")
+        started = time.monotonic()
+        with subprocess.Popen(command, cwd=ROOT, env={**os.environ, SCALE_VARIABLE: str(scale)}) as process:
+            try:
+                code = process.wait()
+            except KeyboardInterrupt:
+                process.wait()  # Ctrl-C reached it too, and it needs time to stop its servers
+                return 130
+        failed += [name] if code else []
+        rows.append(f"  {name:<18} {'FAILED' if code else 'passed'} in {(time.monotonic() - started) / 60:.1f} min")
+    dev.print_status("\n" + "\n".join(rows))
+    if failed:
+        dev.print_status(f"To repeat what failed: python3 dev.py test-full --scale {scale} {' '.join(failed)}")
+    return 1 if failed else 0
 
 
-def tree_state(root: Path) -> str:
-    """A hash of the files that Git does not ignore, committed or not. Outside a repository, a hash of the Python files."""
-    listing = b""
-    if shutil.which("git"):
-        command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-        listing = subprocess.run(command, cwd=root, capture_output=True, check=False).stdout
-    paths = [root / os.fsdecode(name) for name in listing.split(b"\0") if name] or list(root.glob("[!.]*/**/*.py"))
-    digest = hashlib.sha256()
-    for path in sorted(filter(Path.is_file, paths)):
-        digest.update(bytes(path.relative_to(root)) + b"\0" + path.read_bytes() + b"\0")
-    return digest.hexdigest()[:12]
-
-
-def run_step(step: Step, progress: Progress, root: Path) -> str:
-    """Run the step unless an earlier pass stands, and return its outcome."""
-    earlier = progress.passed("step").get(step.name)
-    if earlier and (earlier.tree == progress.tree or not (step.cheap or step.per_test)):  # a changed tree may have more tests
-        return "passed earlier"
-    command, passing = step.command, [0]
-    if step.per_test:
-        command = [*command, "-p", "tests.progress", f"--progress={progress.path}", f"--tree={progress.tree}"]
-        passing.append(pytest.ExitCode.NO_TESTS_COLLECTED)  # none was left to run
-    dev.print_status(f"\n== {step.name}: {dev.format_command(step.command)}")
-    started = time.monotonic()
-    with subprocess.Popen(command, cwd=root, env={**os.environ, SCALE_VARIABLE: str(progress.scale)}) as process:
-        try:
-            outcome = "passed" if process.wait() in passing else "failed"
-        except KeyboardInterrupt:
-            process.wait()  # Ctrl-C reached it too, and it needs time to stop its servers
-            outcome = "interrupted"
-    progress.add("step", step.name, outcome, time.monotonic() - started)
-    return outcome
-
-
-def print_summary(outcomes: dict[str, str], progress: Progress) -> None:
-    steps, tests = progress.passed("step"), progress.passed("test")
-    dev.print_status(f"\n{len(tests)} tests have passed. Results and durations are in {progress.path.name}.")
-    for test in sorted(tests.values(), key=lambda test: -test.seconds)[:10]:
-        dev.print_status(f"  {test.seconds:7.1f} s  {test.name}")
-    dev.print_status("Steps, with the time of all attempts:")
-    for name, outcome in outcomes.items():
-        seconds = sum(result.seconds for result in progress.results("step") if result.name == name)
-        dev.print_status(f"  {seconds:7.1f} s  {name:<10} {outcome}")
-    passes = [*tests.values(), *(steps[name] for name in outcomes if name in steps)]
-    if stale := Counter(result.kind for result in passes if result.tree != progress.tree):
-        dev.print_status(
-            f"{stale['step']} of the steps and {stale['test']} of the tests passed on ANOTHER STATE OF THE TREE, "
-            "and were not run on this one. Use --fresh to run them again."
-        )
-
-
-def run(steps: list[Step], record: Path, scale: int, root: Path = ROOT) -> int:
-    """Run the steps, even after a failure, and return the exit code."""
-    outcomes = {step.name: "not run" for step in steps}
-    for step in steps:
-        outcomes[step.name] = run_step(step, Progress(record, tree_state(root), scale), root)
-        if outcomes[step.name] == "interrupted":
-            break
-    print_summary(outcomes, Progress(record, tree_state(root), scale))
-    if all(outcome.startswith("passed") for outcome in outcomes.values()):
-        return 0
-    dev.print_status("NOT PASSED. To continue, run the command again without --fresh.")
-    return 130 if "interrupted" in outcomes.values() else 1
-
-
-def main() -> int:
+def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python3 dev.py test-full", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="STEP|PATH", help="run only these steps, and the `full` tests of these paths")
-    parser.add_argument("--fresh", action="store_true", help="forget all earlier results")
+    parser.add_argument("names", nargs="*", metavar="JOB", help="run only these jobs [default: all, which takes hours]")
+    parser.add_argument("--list", action="store_true", help="print the names of the jobs as JSON")
     parser.add_argument("--scale", type=int, default=1, metavar="N", help="make the long searches N times as large")
-    options = parser.parse_intermixed_args()
-    if options.scale < 1:
-        parser.error("--scale must be at least 1")
-    try:
-        steps = select_steps(options.names, options.scale)
-    except ValueError as error:
-        parser.error(str(error))
-    if options.fresh:
-        RECORD.unlink(missing_ok=True)
-    if not RECORD.exists():
-        shutil.rmtree(MUTATION_CACHE, ignore_errors=True)
-    return run(steps, RECORD, options.scale)
+    parser.add_argument("--record-costs", action="store_true", help="write the time of each file into tests/costs.txt")
+    options = parser.parse_intermixed_args(arguments)
+    if options.scale < 1 or (options.record_costs and options.scale > 1):
+        parser.error("--scale must be at least 1, and exactly 1 with --record-costs")
+    jobs = commands(options.scale)
+    if unknown := [name for name in options.names if name not in jobs]:
+        parser.error(f"{unknown[0]} is not a job; the jobs are {', '.join(jobs)}")
+    if options.list:
+        print(json.dumps(list(jobs)))
+        return 0
+    if options.record_costs:
+        jobs |= {job: [*jobs[job], "--record-costs"] for job in JOBS["full"]}
+    return run({name: jobs[name] for name in options.names or jobs}, options.scale)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

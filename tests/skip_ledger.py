@@ -139,6 +139,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-kafka": lambda: shutil.which("java") is None or maven.class_path(maven.KAFKA) is None,
     "no-hadoop": lambda: shutil.which("java") is None or maven.class_path(maven.HADOOP) is None,
     "no-spark": lambda: not os.environ.get("LOGGOS_SPARK_PYTHON"),
+    "no-actionlint": lambda: shutil.which("actionlint") is None,
     "no-npm": lambda: shutil.which("npm") is None,
     "no-promtool": lambda: shutil.which("promtool") is None,
     "no-seaweedfs": lambda: shutil.which("weed") is None,

@@ -1,20 +1,24 @@
-"""Assigns tests to tiers: a pytest plugin, and the parser of `tests/tiers.txt`.
+"""Assigns each test to one of four tiers, and selects tests by them: a pytest plugin, and the parser of `tests/tiers.txt`.
 
 A test with the mark `full` is in that tier. Otherwise its row in the table decides. A test without a row is `slow` if it has that
-mark or starts real servers (`process`), and `quick` if not.
+mark or starts real servers (`process`), and `quick` if not. Last, a slow or full test that `gates.toml` names becomes a `gate`.
 """
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import pytest
 
 TABLE = Path(__file__).with_name("tiers.txt")
-TIERS = ("quick", "slow", "full")
+TIERS = ("quick", "gate", "slow", "full")
+TIER = pytest.StashKey[str]()
 # A test that uses one of these fixtures, directly or through another, runs against real servers.
 SERVER_FIXTURES = frozenset({"loggos_server", "zookeeper_servers", "file_server", "either", "with_trash", "fleet"})
+_NEVER_QUICK = re.compile(r"^pytestmark = (\[[^]]*?)?pytest\.mark\.(slow|process|full)\b", re.M)
 
 
 def parse(text: str) -> dict[str, str]:
@@ -24,33 +28,69 @@ def parse(text: str) -> dict[str, str]:
         if not line.strip() or line.startswith("#"):
             continue
         tier, _, name = line.partition(" ")
-        if tier not in TIERS or not name.strip():
+        if tier not in ("quick", "slow", "full") or not name.strip():
             raise ValueError(f"line {number} of {TABLE.name} is not `quick|slow|full PATH[::TEST]`: {line}")
         rows[f"tests/{name.strip()}"] = tier
     return rows
 
 
-def tier_of(node_id: str, marks: Collection[str], rows: Mapping[str, str]) -> str:
-    """The tier of one test. The most specific row applies: one case, then the function, then the file."""
-    if "full" in marks:
-        return "full"
-    for name in (node_id, node_id.partition("[")[0], node_id.partition("::")[0]):
-        if name in rows:
-            return rows[name]
-    return "slow" if "slow" in marks or "process" in marks else "quick"
+def file_of(node_id: str) -> str:
+    return node_id.partition("::")[0]
+
+
+def names_of(node_id: str) -> tuple[str, str, str]:
+    """The names by which a table can refer to a test, the most specific first: the case, the function and the file."""
+    return node_id, node_id.partition("[")[0], file_of(node_id)
+
+
+def tier_of(node_id: str, marks: Collection[str], rows: Mapping[str, str], gates: Collection[str] = ()) -> str:
+    """The tier of one test. The most specific row applies."""
+    by_marks = "slow" if "slow" in marks or "process" in marks else "quick"
+    tier = "full" if "full" in marks else next((rows[name] for name in names_of(node_id) if name in rows), by_marks)
+    return "gate" if tier != "quick" and any(name in gates for name in names_of(node_id)) else tier
 
 
 class Tiers:
-    """Adds the marks before `-m` selects by them."""
+    """Selects the tests of the `wanted` tiers, and also the gates and slow tests of the files in `changed`."""
 
-    def __init__(self, rows: Mapping[str, str]) -> None:
-        self.rows = rows
+    def __init__(
+        self, rows: Mapping[str, str], gates: Collection[str], wanted: Collection[str], changed: Collection[str] = ()
+    ) -> None:
+        self.rows, self.gates, self.wanted, self.changed = rows, gates, set(wanted), set(changed)
+        self.gate_files = {file_of(name) for name in gates}
+        self.quick_files = {file_of(name) for name, tier in rows.items() if tier == "quick"}
+
+    def may_select(self, file: str, text: str) -> bool:
+        """Whether a file can hold a selected test. Every process of a run imports each file that can."""
+        if file in self.changed or self.wanted & {"slow", "full"} or ("gate" in self.wanted and file in self.gate_files):
+            return True
+        if "quick" not in self.wanted:
+            return False
+        return file in self.quick_files or not (file in self.rows or _NEVER_QUICK.search(text))
+
+    def pytest_ignore_collect(self, collection_path: Path, config: pytest.Config) -> bool | None:
+        if not collection_path.match("test_*.py"):
+            return None
+        file = os.path.relpath(collection_path, config.rootpath)
+        return None if self.may_select(file, collection_path.read_text(encoding="utf-8")) else True
 
     @pytest.hookimpl(tryfirst=True)
-    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
+        if absent := self.absent_gates(config, items):
+            raise pytest.UsageError(f"tests/gates.toml names tests that do not exist: {', '.join(absent)}")
+        selected, deselected = [], []
         for item in items:
             if SERVER_FIXTURES.intersection(getattr(item, "fixturenames", ())):
                 item.add_marker("process")
-            tier = tier_of(item.nodeid, {mark.name for mark in item.iter_markers()}, self.rows)
-            if tier != "quick":
-                item.add_marker(tier)
+            tier = item.stash[TIER] = tier_of(item.nodeid, {mark.name for mark in item.iter_markers()}, self.rows, self.gates)
+            is_touched = tier in ("gate", "slow") and file_of(item.nodeid) in self.changed
+            (selected if tier in self.wanted or is_touched else deselected).append(item)
+        config.hook.pytest_deselected(items=deselected)
+        items[:] = selected
+
+    def absent_gates(self, config: pytest.Config, items: list[pytest.Item]) -> list[str]:
+        """The gates that the collected files lack. Without this check, a gate whose case was renamed would leave CI unseen."""
+        if any("::" in argument for argument in config.args):
+            return []
+        names = {name for item in items for name in names_of(item.nodeid)}
+        return sorted(gate for gate in self.gates if file_of(gate) in names and gate not in names)

@@ -1,7 +1,7 @@
 """What is mutated, how a sample is drawn, and which tests judge them, quickest killers first.
 
 A mutant of a package is judged by that package's own tests (without those that test the checkers by planted bugs, and those
-marked `full`), then, if it survives, by short simulations of whole clusters. Pure, but for reading the sources.
+of the full tier), then, if it survives, by short simulations of whole clusters. Pure, but for reading the sources.
 """
 
 from __future__ import annotations
@@ -118,5 +118,5 @@ def stages(file: str, root: Path) -> list[dict[str, Any]]:
     own = tuple(f"test_{name}.py" for name in (Path(file).stem, Path(file).parent.name))
     ordered = sorted(tests(package, root, own), key=lambda test: test.rpartition("/")[2] not in own)
     others = [f"tests/{name}" for start, names in OTHER_NAMES.items() if file.startswith(start) for name in names]
-    runs = [{"pytest": [*names, "-m", "not full"]} for names in (others, ordered) if names]
+    runs = [{"pytest": [*names, "--tiers=quick,gate,slow"]} for names in (others, ordered) if names]
     return [*runs, *[{"sim": list(simulation)} for simulation in SIMULATIONS[package]]]

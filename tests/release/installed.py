@@ -58,7 +58,7 @@ def main(arguments: list[str]) -> int:
         interpreter = install(Path(folder), python, pins)
         spread = ["-n", str(min(os.cpu_count() or 1, 4)), "--dist", "loadfile"]
         # Without `src` on the path, the tests import the installed wheel.
-        pytest = [interpreter, "-m", "pytest", "-q", "-o", "pythonpath=.", "-m", "not slow and not full"]
+        pytest = [interpreter, "-m", "pytest", "-q", "-o", "pythonpath=.", "--tiers=quick"]
         return subprocess.call([*pytest, *(arguments[1:] or spread)], cwd=ROOT)
 
 

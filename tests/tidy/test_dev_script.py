@@ -153,10 +153,11 @@ def test_steps_continue_after_a_failure_and_the_whole_fails(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("tier", "given", "expected"),
     [
-        ("quick", [], ["-m", "not slow and not full", "-n", "2", "--dist", "loadfile"]),
-        ("quick", ["tests/node", "-x"], ["-m", "not slow and not full", "-n", "2", "--dist", "loadfile", "tests/node", "-x"]),
-        ("all", ["test_a.py"], ["-m", "not full", "-n", "3", "--dist", "worksteal", "test_a.py"]),
-        ("slow", ["--pdb"], ["-m", "slow and not full", "--pdb"]),
+        ("quick", [], ["--tiers=quick", "-n", "2", "--dist", "loadfile"]),
+        ("quick", ["tests/node", "-x"], ["--tiers=quick", "-n", "2", "--dist", "loadfile", "tests/node", "-x"]),
+        ("quick", ["--changed"], ["--tiers=quick", "-n", "3", "--dist", "loadfile", "--changed"]),
+        ("quick,slow", ["test_a.py"], ["--tiers=quick,slow", "-n", "3", "--dist", "worksteal", "test_a.py"]),
+        ("slow", ["--pdb"], ["--tiers=slow", "--pdb"]),
         ("quick", ["test_a.py::test_b"], ["test_a.py::test_b"]),
     ],
 )

@@ -1,83 +1,62 @@
-"""`dev.py test-full`: which steps it selects, and how it resumes."""
+"""`dev.py test-full`, and the workflows that run it and CI."""
 
+import shutil
+import subprocess
 import sys
 
 import pytest
+import yaml
 
-from tests.full_run import CORES, ROOT, Step, run, select_steps
-from tests.progress import Progress
+from tests import costs
+from tests.changes import ROOT, all_test_files
+from tests.full_run import JOB_MAX_S, JOBS, commands, files_of, main, run
 
-SUITE = """
-import os, pytest
-BROKEN = not os.path.exists("fixed")
-@pytest.fixture
-def server():
-    yield
-    assert not BROKEN
-def test_passes(): pass
-def test_fails(): assert not BROKEN
-def test_teardown(server): pass
-@pytest.mark.skipif(BROKEN, reason="broken")
-def test_skipped(): pass
-def test_killed():
-    if BROKEN: os._exit(9)
-"""
+WORKFLOWS = ROOT / ".github/workflows"
 
 
-def step(name, code=0):
-    return Step(name, [sys.executable, "-Sc", f"open('ran', 'a').write('{name}'); raise SystemExit({code})"])
+def test_all_jobs_run_after_one_has_failed_and_the_whole_fails(tmp_path, capsys):
+    def job(name, code):
+        return [sys.executable, "-Sc", f"open({str(tmp_path / 'ran')!r}, 'a').write('{name}'); raise SystemExit({code})"]
+
+    assert run({"a": job("a", 0), "b": job("b", 5), "c": job("c", 0)}, 2) == 1
+    assert "test-full --scale 2 b\n" in capsys.readouterr().err
+    assert run({"d": job("d", 0)}, 1) == 0
+    assert (tmp_path / "ran").read_text() == "abcd"
 
 
-def test_only_failed_steps_run_again_until_the_scale_grows(tmp_path):
-    record = tmp_path / "record"
-    record.write_text('{"kind": "st')  # cut short by a crash
-    assert run([step("a"), step("b", 5), step("c")], record, 1, tmp_path) == 1
-    for scale in (1, 2, 1):
-        assert run([step("a"), step("b"), step("c")], record, scale, tmp_path) == 0
-    assert (tmp_path / "ran").read_text() == "abc" + "b" + "abc"
+@pytest.mark.parametrize("tier", JOBS)
+def test_each_file_is_in_one_job_of_each_tier(tier):
+    files = files_of(tier)
+    assert sorted(file for own in files.values() for file in own) == all_test_files()
+    for job, prefixes in JOBS[tier].items():
+        assert all(any(file.startswith(f"tests/{prefix}") for file in files[job]) for prefix in prefixes), job
+        assert f"--tiers={tier}" in commands(1)[job]
 
 
-def test_passes_from_another_tree_are_reported(tmp_path, capsys):
-    steps = [step("a"), step("b")._replace(cheap=True)]
-    run(steps, tmp_path / "record", 1, tmp_path)
-    assert "ANOTHER STATE" not in capsys.readouterr().err
-    (tmp_path / "src").mkdir()
-    (tmp_path / "src/added.py").touch()
-    run(steps, tmp_path / "record", 1, tmp_path)
-    assert "1 of the steps and 0 of the tests passed on ANOTHER STATE" in capsys.readouterr().err
-    assert (tmp_path / "ran").read_text() == "abb"
+@pytest.mark.parametrize("tier", JOBS)
+def test_the_recorded_cost_of_each_job_leaves_room_for_a_slower_machine(tier):
+    recorded = costs.load()
+    for job, files in files_of(tier).items():
+        assert sum(costs.cost_of(recorded, file, tier) for file in files if file in recorded) / 3 < JOB_MAX_S / 1.5, job
 
 
-@pytest.mark.process
-@pytest.mark.parametrize("workers", ["0", "1"])
-def test_only_tests_that_have_not_passed_run_again(tmp_path, workers):
-    (tmp_path / "test_suite.py").write_text(SUITE)
-    python = ["env", f"PYTHONPATH={ROOT}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", sys.executable]
-    steps = [Step("tests", [*python, "-m", "pytest", "-p", "xdist.plugin", "-n", workers], per_test=True)]
-    progress = Progress(tmp_path / "record", "", 1)
-    assert run(steps, progress.path, 1, tmp_path) == 1
-    assert list(progress.passed("test")) == ["test_suite.py::test_passes"]
-    before = len(progress.results("test"))
-    (tmp_path / "fixed").touch()
-    assert run(steps, progress.path, 1, tmp_path) == 0
-    again = [result.name.partition("::test_")[2] for result in progress.results("test")[before:]]
-    assert again == ["fails", "teardown", "skipped", "killed"]
+def test_the_scale_multiplies_the_searches():
+    assert "0..299" in commands(10)["seeds"] and "1200" in commands(10)["mutation"]
 
 
-def test_a_whole_run_has_every_step_at_its_scale():
-    steps = {step.name: step.command for step in select_steps([], 10)}
-    assert " ".join(steps) == "ruff types layers api tidy tour quick slow full guests seeds raft-seeds lowest newest mutation"
-    assert "0..299" in steps["seeds"] and "400" in steps["mutation"]
+def test_an_unknown_job_is_refused(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["seed"])
+    assert "seed is not a job; the jobs are" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("names", [["guests", "full"], ["tests/guest/", "tests/node"]])
-def test_guests_run_by_themselves(names):
-    parallel, guests = select_steps(names, 1)
-    assert {"-n", "full", "--ignore=tests/guest"} <= set(parallel.command)
-    assert "tests/guest" in guests.command and int(guests.command[guests.command.index("-n") + 1]) <= CORES
+def test_the_nightly_workflow_runs_every_job():
+    workflow = yaml.safe_load((WORKFLOWS / "nightly.yml").read_text(encoding="utf-8"))
+    assert workflow["jobs"]["full"]["strategy"]["matrix"]["job"] == list(commands(1))
 
 
-@pytest.mark.parametrize("name", ["seed", "src", "tests/missing"])
-def test_an_unknown_name_is_refused(name):
-    with pytest.raises(ValueError, match="neither a step nor a path"):
-        select_steps([name], 1)
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
+def test_actionlint_accepts_the_workflows():
+    done = subprocess.run(["actionlint", *WORKFLOWS.iterdir()], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

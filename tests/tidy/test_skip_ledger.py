@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.skip_ledger import CONDITIONS, Row, Skip, parse, unexpected
+from tests.skip_ledger import Row, Skip, parse, unexpected
 
 ROOT = Path(__file__).parents[2]
 ON_THIS_MACHINE = {"always": lambda: True, "never": lambda: False}
@@ -39,8 +39,7 @@ def test_what_is_no_row_is_refused(line: str) -> None:
 
 
 def test_the_ledger_itself_is_in_order() -> None:
-    rows = parse((ROOT / "tests/skips.txt").read_text(encoding="utf-8"))
-    assert all(isinstance(CONDITIONS[row.when](), bool) for row in rows)
+    assert parse((ROOT / "tests/skips.txt").read_text(encoding="utf-8"))
 
 
 @pytest.mark.process

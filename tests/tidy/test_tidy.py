@@ -16,8 +16,8 @@ from tests.tidy.rules import Source
 ROOT = Path(__file__).parents[2]
 CODE = ("src", "tests", "bench")  # and dev.py
 TEXT_SUFFIXES = {".py", ".md", ".txt", ".toml", ".cfg", ".yml", ".yaml", ".json", ".sh", ""}
-TEXT_FOLDERS = ("src", "tests", "bench", "docs", ".ci", "examples")
-INSTALL_FILES = ("pyproject.toml", "constraints.txt", "dev.py", "Makefile", ".ci/run")
+TEXT_FOLDERS = ("src", "tests", "bench", "docs", ".ci", ".github", "examples")
+INSTALL_FILES = ("pyproject.toml", "constraints.txt", "dev.py", "Makefile", ".ci/run", ".ci/install.sh")
 
 
 @cache

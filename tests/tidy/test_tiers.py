@@ -1,23 +1,54 @@
-"""The table of tiers names tests that exist, and the quick tier covers what it promises."""
+"""The tables of tiers and gates name tests that exist, every promise has a gate, and a run selects what it should."""
 
+import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from tests import tiers
+from tests import costs, gates, tiers
 
 ROOT = Path(__file__).parents[2]
 ROWS = tiers.parse(tiers.TABLE.read_text(encoding="utf-8"))
+GUARANTEES = """| service | guarantee |
+|---|---|
+| log | **Agreement.** All nodes agree. |
+| locks | **A [lock](locks.md) has one holder**, also in a partition. |
+
+## Clocks
+| wall time | **not** a promise |
+"""
 
 
-def test_every_row_names_a_test():
+def test_every_row_and_every_gate_names_a_test():
     def exists(name):
         path, _, function = name.partition("[")[0].partition("::")
         file = ROOT / path
         return file.is_file() and (not function or re.search(rf"\b{function.split('::')[0]}\b", file.read_text("utf-8")))
 
-    assert [name for name in ROWS if not exists(name)] == []
+    assert [name for name in (*ROWS, *gates.node_ids(gates.load())) if not exists(name)] == []
+
+
+def test_every_promise_has_a_gate():
+    table = gates.load()
+    texts = {page: (ROOT / page).read_text(encoding="utf-8") for page in (*gates.PAGES, *table)}
+    assert all(len(gates.promises_in(page, texts[page])) > 4 for page in gates.PAGES)
+    assert list(gates.findings(table, texts)) == []
+
+
+def test_a_promise_without_a_gate_and_a_gate_without_a_promise_are_found():
+    table = {
+        gates.GUARANTEES: {"Agreement.": ["a.py"], "A lock has one holder": [], "Durability.": ["b.py"]},
+        "README.md": {"fails no request": ["c.py"]},
+    }
+    texts = {
+        gates.GUARANTEES: GUARANTEES.replace("\n\n", "\n| files | Reads are verified. |\n\n"),
+        "README.md": "An update **fails no\nrequest**, and **backups restore**.\n```python\nf(**a, **b)\n```",
+    }
+    found = [re.search('"(.*)"', finding)[1] for finding in gates.findings(table, texts)]
+    assert found == ["A lock has one holder", "| files | Reads are verified. |", "Durability.", "backups restore"]
 
 
 def test_the_most_specific_row_applies():
@@ -28,6 +59,69 @@ def test_the_most_specific_row_applies():
     assert tiers.tier_of("tests/a.py::f", {"full"}, rows) == "full"
 
 
+def test_a_gate_cannot_be_moved_out_of_ci_by_a_mark_or_a_row():
+    rows, listed = tiers.parse("full a.py::f\n"), {"tests/a.py"}
+    assert tiers.tier_of("tests/a.py::f[1]", set(), rows, listed) == "gate"
+    assert tiers.tier_of("tests/a.py::g", {"full"}, rows, listed) == "gate"
+    assert tiers.tier_of("tests/a.py::g", set(), rows, listed) == "quick"
+
+
 def test_a_bad_row_is_named():
     with pytest.raises(ValueError, match="line 2"):
         tiers.parse("slow a.py\nfast b.py\n")
+
+
+SUITE = """
+import pytest
+def test_quick(): pass
+@pytest.mark.slow
+def test_slow(): pass
+@pytest.mark.full
+@pytest.mark.parametrize("case", ["gate", "other"])
+def test_full(case): pass
+"""
+CONFTEST = """
+from pathlib import Path
+from tests import costs, tiers
+def pytest_configure(config):
+    config.pluginmanager.register(tiers.Tiers({{}}, {gates}, {wanted}, {changed}))
+    config.pluginmanager.register(costs.FileOrder({{}}))
+    config.pluginmanager.register(costs.Recorder({wanted}, Path("costs.txt")))
+"""
+
+
+def run_suite(folder, wanted, changed=(), gate="gate"):
+    """Run two copies of SUITE, and a file of slow tests that fails if it is imported in vain."""
+    (folder / "tests").mkdir()
+    (folder / "tests/test_a.py").write_text(SUITE)
+    (folder / "tests/test_b.py").write_text(SUITE)
+    (folder / "tests/test_c.py").write_text("raise ImportError\npytestmark = [\n    pytest.mark.process,\n]\n")
+    (folder / "costs.txt").write_text("1 - - - deleted.py\n")
+    listed = {f"tests/test_a.py::test_full[{gate}]"}
+    (folder / "conftest.py").write_text(CONFTEST.format(gates=listed, wanted=wanted, changed=changed))
+    variables = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-v"]
+    return subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("wanted", "changed", "expected"),
+    [
+        ({"quick"}, [], "a:quick b:quick"),
+        ({"quick"}, ["tests/test_a.py"], "a:quick a:slow a:full[gate] b:quick"),
+        ({"gate"}, ["tests/test_b.py"], "a:full[gate] b:slow"),
+    ],
+)
+def test_a_run_selects_its_tiers_and_the_changed_files_and_records_their_costs(tmp_path, wanted, changed, expected):
+    done = run_suite(tmp_path, wanted, changed)
+    passed = re.findall(r"test_(\w)\.py::test_(\S+) PASSED", done.stdout)
+    assert (done.returncode, " ".join(map(":".join, passed))) == (0, expected)
+    recorded = costs.load(tmp_path / "costs.txt")
+    assert len(recorded) == 2 and wanted <= recorded["tests/test_a.py"].keys()
+
+
+@pytest.mark.process
+def test_a_gate_whose_case_was_renamed_fails_the_run(tmp_path):
+    done = run_suite(tmp_path, {"gate"}, gate="renamed")
+    assert done.returncode and "do not exist: tests/test_a.py::test_full[renamed]" in done.stderr

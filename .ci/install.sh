@@ -1,0 +1,57 @@
+# shellcheck shell=bash
+# Installs .venv and the programs that the tests need, and puts them on the PATH. `run` and `full` source this file.
+# It needs bash and Python >= 3.11 as python3.
+
+export CI=true  # a test that needs the history of the repository then fails without it, and does not skip
+
+# The interoperability tests need Debian's ZooKeeper and HAProxy, a JDK to compile programs that use the Java client, and Maven to
+# download a newer ZooKeeper. The container tests need runc and a static BusyBox, and the console's tests Chromium.
+# The Debian guest needs mmdebstrap and User-Mode Linux, and the tests in network namespaces iproute2 and nftables.
+# The tests of backups need sshd and SeaweedFS, which they start on loopback, and those of the alerting rules promtool.
+# The example application needs PostgreSQL and Redis, certificates Pebble, and images skopeo and a registry. pgBackRest needs two libraries.
+# If these cannot be installed, the tests that need them are skipped, and the run reports that.
+packages=(python3-venv zookeeper haproxy default-jdk-headless maven runc busybox-static chromium curl iproute2 nftables
+    mmdebstrap debian-archive-keyring e2fsprogs openssh-server postgresql redis-server pebble skopeo libyaml-0-2 libssh2-1)
+if [ "$(uname -m)" = x86_64 ]; then packages+=(user-mode-linux); fi
+if command -v apt-get >/dev/null && ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
+    sudo=""
+    if [ "$(id -u)" != 0 ] && command -v sudo >/dev/null; then sudo="sudo -n"; fi
+    export DEBIAN_FRONTEND=noninteractive
+    if [ ! -e /usr/sbin/sshd ] && $sudo mkdir -p /etc/ssh /run/sshd && $sudo touch /etc/ssh/sshd_not_to_be_run; then
+        echo "ci: created /etc/ssh/sshd_not_to_be_run, which keeps the SSH service from starting"
+    fi
+    # In the background, while .venv is set up.
+    { $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends "${packages[@]}"; } >/tmp/loggos-apt.log 2>&1 ||
+        echo "ci: Debian's packages could not be installed (see /tmp/loggos-apt.log); the tests that need them will be skipped" &
+fi
+
+tools="${XDG_CACHE_HOME:-$HOME/.cache}/loggos/tools"
+export PATH="$PATH:$tools/seaweedfs/bin:$tools/debian/usr/bin:$tools/python/bin:$tools/actionlint/bin"
+mkdir -p "$tools/debian"
+# from_conda PROGRAM PACKAGE VERSION
+from_conda() {
+    if [ -x "$tools/$2/bin/$1" ] || ! command -v micromamba >/dev/null; then return; fi
+    micromamba create -y -q -p "$tools/$2" -c conda-forge "$2=$3" >"/tmp/loggos-$2.log" 2>&1 ||
+        echo "ci: $1 could not be installed (see /tmp/loggos-$2.log); the tests that need it will be skipped"
+}
+{
+    from_conda weed seaweedfs 4.18
+    from_conda actionlint actionlint 1.7
+    from_conda python3.13 python 3.13  # for a project that asks for another Python than the node's
+} &
+
+python3 dev.py venv
+wait
+
+# unpack PROGRAM [OTHER_PACKAGE]: installing these packages would start servers that listen on the network.
+unpack() {
+    if command -v "$1" >/dev/null || ! command -v apt-get >/dev/null; then return; fi
+    (cd "$tools/debian" && { apt-get download "$1" || apt-get download "${2:-$1}"; } && dpkg -x ./*.deb . && rm ./*.deb) \
+        >"/tmp/loggos-$1.log" 2>&1 ||
+        echo "ci: $1 could not be unpacked (see /tmp/loggos-$1.log); the tests that need it will be skipped"
+}
+unpack promtool prometheus  # it has its own package from Debian 13 on
+unpack docker-registry
+unpack rclone  # these three are clients of S3
+unpack restic
+unpack pgbackrest

@@ -1,0 +1,55 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  full:
+    strategy:
+      fail-fast: false
+      matrix:
+        job: # as `dev.py test-full --list` prints them; a test keeps the two equal
+          - slow-platform
+          - slow-services
+          - consensus
+          - simulator
+          - chaos
+          - upgrades
+          - clients
+          - interop
+          - streams
+          - data
+          - fleet
+          - fleet-simulator
+          - databases
+          - operations
+          - backups
+          - procedures
+          - members
+          - console
+          - guests
+          - guests-lifecycle
+          - others
+          - properties
+          - seeds
+          - raft-seeds
+          - lowest
+          - newest
+          - mutation
+    runs-on: ubuntu-latest
+    timeout-minutes: 60 # 45 for the job, and the installation
+    container:
+      image: python:3.11-bookworm # as in ci.yml
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD" && .ci/full "$JOB"
+        env:
+          JOB: ${{ matrix.job }}
