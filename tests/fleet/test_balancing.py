@@ -24,9 +24,11 @@ from tests.waiting import wait_for
 
 # It dies at once on SIGTERM, so any request that is still on it then fails.
 SERVER = """
-import os, time
+import os, threading, time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socketserver import TCPServer
+
+worker = threading.Lock()
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -39,6 +41,9 @@ class Handler(BaseHTTPRequestHandler):
         if self.path.startswith("/hold?") and os.environ["LOGGOS_NODE"] == "2":
             open(self.path.removeprefix("/hold?"), "w").close()
             time.sleep(600)
+        if self.path == "/queued":
+            with worker:
+                time.sleep(0.1)
         time.sleep(0.03)
         body = f"{os.environ['VERSION']} {os.environ['LOGGOS_NODE']}".encode()
         self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(body), body))
@@ -55,10 +60,10 @@ RATE = 200
 CLIENTS = 20
 
 
-def web(name, version, count, **fields):
+def web(name, version, count, ready="tcp", **fields):
     timing = {"drain_ms": 600_000, **fields.pop("timing", {})}  # so that only a release ends a drain
     environment = (("VERSION", version),)
-    return service(name, "python", "-S", "-c", SERVER, count=count, ready="tcp", environment=environment, timing=timing, **fields)
+    return service(name, "python", "-S", "-c", SERVER, count=count, ready=ready, environment=environment, timing=timing, **fields)
 
 
 class Result(NamedTuple):
@@ -146,6 +151,25 @@ def test_a_rolling_update_under_load_fails_no_request(fleet):
     finally:
         fleet.call("fleet.stop", name="proxy", is_removed=True)
         fleet.stop("rolled")
+
+
+@pytest.mark.process
+def test_a_replica_stays_ready_while_its_checks_time_out_in_a_queue_of_requests(fleet):
+    """30 clients keep a queue of 3 s for 12 s, which is longer than three checks take to time out."""
+
+    def get(number):
+        with connect(fleet.proxies[number % 3]) as connection:
+            return request(connection, "GET", "busy.example.org", "/queued").status
+
+    fleet.apply(default_proxy(), web("busy", "one", 1, ready="/queued", routes=("busy.example.org",)))
+    try:
+        (replica,) = fleet.ready("busy")
+        wait_until_served(fleet.proxies, "busy.example.org", {f"one {replica['node']}"})
+        with ThreadPoolExecutor(30) as pool:
+            assert set(pool.map(get, range(150))) == {200}
+    finally:
+        fleet.call("fleet.stop", name="proxy", is_removed=True)
+        fleet.stop("busy")
 
 
 @pytest.mark.full

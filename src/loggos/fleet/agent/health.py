@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -16,6 +16,10 @@ UNREADY_PAUSE_S: Final = 1.0
 READY_PAUSE_S: Final = 2.0
 PRIMARY_PAUSE_S: Final = 1.0
 FAILURES_MAX: Final = 3  # probes in a row that a task must fail to be unpublished, or to count as hung
+
+# Returns whether the proxies' requests to a task have mostly succeeded since the previous call. The argument asks to forget
+# that call, and the result is then False.
+IsServing = Callable[[bool], Awaitable[bool]]
 
 
 class HealthCheck:
@@ -38,20 +42,28 @@ class HealthCheck:
         self.lapses = 0  # how often it has stopped being ready
         self.hang = ""  # how it has failed its liveness check
 
-    async def follow_readiness(self, checks: Checks) -> None:
-        """Check the task until cancelled. Without a check, return once it has stayed up for a moment."""
+    async def follow_readiness(self, checks: Checks, is_serving: IsServing) -> None:
+        """Check the task until cancelled. Without a check, return once it has stayed up for a moment.
+
+        A probe waits in the same queue as requests. So a timeout does not count against a ready task that still serves them.
+        Otherwise an overload would unpublish one replica after the other, and a slow service would become an absent one.
+        """
         if checks.ready is None:
             await asyncio.sleep(STAYED_UP_S)
             self._set("")
             return
         pause_s = FIRST_PAUSE_S
         failures = 0
+        timeouts = 0  # in a row
         while True:
             problem = await self._run(checks.ready if self.is_ready else checks.startup or checks.ready)
+            timeouts = timeouts + 1 if "did not answer" in problem else 0
+            if self.is_ready and timeouts and await is_serving(timeouts == 1):
+                problem = ""
             self.is_failing = bool(problem)
             failures = failures + 1 if problem else 0
             # Refused connections at the start are not worth an entry on the log. Timeouts are, and take long to add up.
-            is_silent = not self.is_ready and "did not answer" in problem
+            is_silent = not self.is_ready and timeouts > 0
             is_starting = pause_s < UNREADY_PAUSE_S / 4 and not self.is_ready
             if not problem or is_silent or (failures >= FAILURES_MAX and not is_starting):
                 self._set(problem)

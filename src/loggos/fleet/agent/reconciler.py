@@ -27,7 +27,7 @@ from loggos.fleet.agent.leases import TaskLeases
 from loggos.fleet.agent.monitor import RETRY_S, NodeMonitor
 from loggos.fleet.agent.probes import Probe, checks_of
 from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_report, report_of
-from loggos.fleet.agent.trial import FRONT_PAGE, front_page_problem, keep_trying
+from loggos.fleet.agent.trial import FRONT_PAGE, ServedRequests, front_page_problem, keep_trying
 from loggos.fleet.applications import is_release_command
 from loggos.fleet.commands import CONDITIONS_LEVEL, Adopt, Report, StopHung
 from loggos.fleet.dependencies import is_coming_up, why_unavailable
@@ -241,7 +241,7 @@ class Reconciler:
             known = (task.is_ready, task.health) if is_known else (False, "")
             health = tracked.health = HealthCheck(self._probe, {"": status.port, **dict(status.ports)}, self._wake.set, *known)
             checks = checks_of(self.agent.machine, task)
-            loops = [health.follow_readiness(checks)]
+            loops = [health.follow_readiness(checks, ServedRequests(self.agent, task, status.port).is_serving)]
             if checks.live is not None and not task.run:
                 loops.append(health.follow_liveness(checks.live, spec.timing.start_ms / 1000))
             if checks.primary is not None:

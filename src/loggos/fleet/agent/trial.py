@@ -80,6 +80,41 @@ class Tally:
         self._last.update(reports)
 
 
+async def _reports(context: Agent, service: str) -> dict[str, dict[str, Outcomes]]:
+    """Return the counts of a service's replicas from all live nodes, by proxy and address."""
+
+    async def ask(node: int) -> dict[str, dict[str, Outcomes]]:
+        try:
+            return await context.ask(node, OUTCOMES, service, dict[str, dict[str, Outcomes]], ROUND_S)
+        except AgentUnreachableError:
+            return {}  # the counts are cumulative, so the next reply makes up for this one
+
+    replies = await asyncio.gather(*(ask(node.node) for node in context.machine.nodes if node.is_live))
+    return {proxy: counts for reply in replies for proxy, counts in reply.items()}
+
+
+class ServedRequests:
+    """Tells a busy replica from a hung one, by the requests that the proxies send to its `port`."""
+
+    def __init__(self, context: Agent, task: Task, port: int) -> None:
+        self._context = context
+        self._task = task
+        self._port = port
+        self._tally: Tally | None = None
+
+    async def is_serving(self, starts_again: bool) -> bool:
+        """Return whether most requests have succeeded since the previous call. With `starts_again`, only begin to count."""
+        node = self._context.machine.nodes.get(self._task.node)
+        if node is None:
+            return False
+        if starts_again or self._tally is None:
+            self._tally = Tally(join_address(node.offer.host, self._port), ())
+        sample = self._tally.new
+        sample.succeeded = sample.failed = 0
+        self._tally.add(await _reports(self._context, self._task.workload))
+        return sample.succeeded > sample.failed
+
+
 class Trial:
     """One trial of a replica that has become ready."""
 
@@ -132,16 +167,9 @@ class Trial:
     async def _traffic_failure(self, is_final: bool) -> str:
         if not self._is_compared or not self._spec.routes:
             return ""
-        replies = await asyncio.gather(*(self._outcomes(node.node) for node in self._context.machine.nodes if node.is_live))
         tally = self._tally
-        tally.add({proxy: counts for reply in replies for proxy, counts in reply.items()})
+        tally.add(await _reports(self._context, self._task.workload))
         return traffic_failure(tally.new, tally.old, is_final=is_final) if self._old else lone_failure(tally.new)
-
-    async def _outcomes(self, node: int) -> dict[str, dict[str, Outcomes]]:
-        try:
-            return await self._context.ask(node, OUTCOMES, self._task.workload, dict[str, dict[str, Outcomes]], ROUND_S)
-        except AgentUnreachableError:
-            return {}  # the counts are cumulative, so the next reply makes up for this one
 
     async def _page_failure(self) -> str:
         if self._page is None:
