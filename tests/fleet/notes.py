@@ -17,7 +17,7 @@ NOTES = Path(__file__).parents[2] / "examples" / "notes"
 HOST = "notes.localhost"
 PASSWORD = "seven blue lanterns"
 REQUESTS_PER_S = 50
-OPEN_MAX = 500
+OPEN_MAX = 500  # requests, each of which takes a thread
 
 
 def wheels(python_version=f"{sys.version_info.major}.{sys.version_info.minor}"):
@@ -53,14 +53,10 @@ def _status(proxy):
 
 
 @contextmanager
-def steady_load(proxies, *, open_max=OPEN_MAX, request=_status, per_s=REQUESTS_PER_S):
-    """Send requests at a fixed rate. Yield a Counter, which has their outcomes after the block.
-
-    At most `open_max` are open at once. A test that allows no failure needs a small number: on a slow machine, a long queue
-    makes the replicas fail their readiness checks.
-    """
+def steady_load(proxies, *, request=_status, per_s=REQUESTS_PER_S):
+    """Send requests at a fixed rate. Yield a Counter, which has their outcomes after the block."""
     outcomes, sent, done = Counter(), [], threading.Event()
-    slots = threading.Semaphore(open_max)
+    slots = threading.Semaphore(OPEN_MAX)
 
     def send():
         began = time.monotonic()
@@ -69,7 +65,7 @@ def steady_load(proxies, *, open_max=OPEN_MAX, request=_status, per_s=REQUESTS_P
             sent.append(pool.submit(request, proxies[len(sent) % len(proxies)]))
             sent[-1].add_done_callback(lambda _: slots.release())
 
-    with ThreadPoolExecutor(open_max + 1) as pool:  # one thread sends
+    with ThreadPoolExecutor(OPEN_MAX + 1) as pool:  # one thread sends
         sender = pool.submit(send)
         try:
             yield outcomes

@@ -1,4 +1,4 @@
-"""examples/notes on three secured nodes, with PostgreSQL and Redis: releases under load. `-s` prints the failed requests."""
+"""examples/notes on secured nodes, with PostgreSQL and Redis: releases under load. `-s` prints the failed requests."""
 
 import html
 import re
@@ -12,12 +12,12 @@ import httpx
 import pytest
 
 from tests.fleet import databases
-from tests.fleet.notes import HOST, NOTES, OPEN_MAX, PASSWORD, steady_load, submit, wheels
+from tests.fleet.notes import HOST, NOTES, PASSWORD, steady_load, submit, wheels
 from tests.fleet.running import DEADLINE_S, running_fleet
 from tests.waiting import wait_for
 
 pytestmark = [
-    pytest.mark.full,
+    pytest.mark.process,
     pytest.mark.timeout(1_200),
     pytest.mark.skipif(not databases.are_installed(), reason="needs PostgreSQL and Redis"),
 ]
@@ -63,24 +63,24 @@ class NotesApp:
         return self.http.get(re.search(r'href="(/static/.*?)"', self.http.get("/login").text)[1]).raise_for_status().text
 
     @contextmanager
-    def busy(self, name, open_max):
+    def busy(self, name):
         """Keep a job running and requests arriving during the block. Afterwards, the job must finish."""
         self.job_gate.unlink(missing_ok=True)
         submit(self.http, "/", text=name)
         wait_for(lambda: f"{name} <small>counting" in self.http.get("/").text, "the start of the job")
         began = time.monotonic()
-        with steady_load(self.fleet.proxies, open_max=open_max) as outcomes:
+        with steady_load(self.fleet.proxies) as outcomes:
             yield outcomes
         print(f"{name}: {dict(outcomes)} in {time.monotonic() - began:.0f} s")
         self.job_gate.touch()
         wait_for(lambda: f"{name} <small>words: 1" in self.http.get("/").text, "the end of the job")
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory):
-    folder = shutil.copytree(NOTES, tmp_path_factory.mktemp("site") / "notes")
+@contextmanager
+def running_site(scratch, nodes):
+    folder = shutil.copytree(NOTES, scratch / "notes")
     with (
-        running_fleet(3, secure=True) as fleet,
+        running_fleet(nodes, secure=True) as fleet,
         httpx.Client(base_url=fleet.proxies[0], headers={"Host": HOST}, trust_env=False, timeout=DEADLINE_S) as http,
     ):
         site = NotesApp(fleet, folder, http)
@@ -90,45 +90,62 @@ def site(tmp_path_factory):
         gated = f"while not os.path.exists({str(site.job_gate)!r}): time.sleep(0.1)"
         tasks.write_text("import os\n" + tasks.read_text().replace("time.sleep(settings.SUMMARY_SECONDS)", gated))
         variables = {"REDIS_PASSWORD": "p@ss/word", "SECRET_KEY": "only-for-this-test", "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
-        variables["GUNICORN_CMD_ARGS"] = "--timeout 60"  # the first upload imports boto3, which is slow on a busy machine
         site.append(".env", "\n".join(f'{name}="{value}"' for name, value in variables.items()))
         fleet.cli("secret", "import", ".env", "--app", "notes", cwd=folder)
         site.apply()
         create_user = "python manage.py createsuperuser --noinput --username ada --email ada@example.org"
         fleet.cli("fleet", "exec", "notes.web", "--", *create_user.split())
         assert "Sign out" in submit(http, "/login", username="ada", password=PASSWORD)
+        try:
+            yield site
+        finally:
+            site.job_gate.touch()
+
+
+@pytest.fixture(scope="module")
+def three_nodes(tmp_path_factory):
+    with running_site(tmp_path_factory.mktemp("site"), 3) as site:
         yield site
-        site.job_gate.touch()
-        print(fleet.cli("fleet", "logs", "notes.web", check=False).stderr)
 
 
-@pytest.mark.parametrize("load", ["sequential", "fixed-rate"])
-def test_a_good_release_fails_no_request_and_lets_the_job_finish(site, load):
+def release_a_good_change(site):
+    """No request may fail, the old worker must finish its job, and the links that the old replicas signed must still work."""
     workers = site.fleet.ready("notes.worker")
     signers = {task["id"] for task in site.fleet.ready("notes.web", 2)}
-    page = submit(site.http, "/", files={"attachment": ("résumé.txt", load.encode())}, text="attached")
+    page = submit(site.http, "/", files={"attachment": ("résumé.txt", b"kept")}, text="attached")
     link = html.unescape(re.search(r'<a href="(.*?)"', page)[1])
-    site.append("notes/static/notes.css", f"/* {load} */")
-    with site.busy(load, open_max=1 if load == "sequential" else 8) as outcomes:
+    site.append("notes/static/notes.css", "/* released */")
+    with site.busy("good") as outcomes:
         site.apply()
         assert site.fleet.ready("notes.worker")[0]["id"] != workers[0]["id"]
     assert set(outcomes) == {200}
-    assert load in site.style_sheet()
+    assert "released" in site.style_sheet()
     wait_for(lambda: all(task["state"] == "ended" for task in site.fleet.tasks("notes.web") if task["id"] in signers))
     assert link.startswith(site.fleet.proxies[0])
-    assert httpx.get(link, trust_env=False, timeout=DEADLINE_S).text == load
+    assert httpx.get(link, trust_env=False, timeout=DEADLINE_S).text == "kept"
 
 
-@pytest.mark.parametrize("name", BAD_RELEASES)
-def test_a_bad_release_leaves_the_old_one_serving(site, name, tmp_path):
+def release_a_bad_change(site, name, scratch):
+    """`apply` must fail with the cause, and the earlier release must be the only one that serves afterwards."""
     file, text, cause = BAD_RELEASES[name]
     style_sheet = site.style_sheet()
-    broken = NotesApp(site.fleet, shutil.copytree(site.folder, tmp_path / "notes"), site.http)
+    broken = NotesApp(site.fleet, shutil.copytree(site.folder, scratch / "broken"), site.http)
     broken.append(file, text)
     broken.append("notes/static/notes.css", "h1 { color: red; }")
-    may_fail = name in ("500", "crash", "hang")  # these fail only once they get requests
-    with site.busy(name, open_max=OPEN_MAX if may_fail else 8) as outcomes:
+    with site.busy(name) as outcomes:
         assert re.search(cause, broken.apply(code=1))
     site.fleet.ready("notes.web", 2)
     assert {site.style_sheet() for _ in range(20)} == {style_sheet}
-    assert set(outcomes) == {200} or may_fail
+    assert set(outcomes) == {200} or name in ("500", "crash", "hang")  # these fail only once they get requests
+
+
+def test_under_load_a_good_release_fails_no_request_and_a_bad_one_is_reverted(tmp_path):
+    with running_site(tmp_path, 1) as site:
+        release_a_good_change(site)
+        release_a_bad_change(site, "500", tmp_path)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", [name for name in BAD_RELEASES if name != "500"])
+def test_a_bad_release_leaves_the_old_one_serving(three_nodes, name, tmp_path):
+    release_a_bad_change(three_nodes, name, tmp_path)

@@ -23,8 +23,6 @@ def deploy(guest):
         shutil.copytree(folder, guest.shared / "wheels", dirs_exist_ok=True)
     guest.run("cp /srv/shared/wheels/* /srv/wheels")
     guest.write("notes.env", f'SECRET_KEY=swordfish\nREDIS_PASSWORD=marlin\nDJANGO_SUPERUSER_PASSWORD="{notes.PASSWORD}"')
-    # Five processes import Django at once, on the guest's one slow CPU.
-    guest.run("""sed -i 's/--workers 2/& --timeout 300/; /^ready = /a start_timeout = "10m"' examples/notes/fleet.toml""")
     guest.run(f"{AS_ADMIN} loggos secret import notes.env --app notes; loggos fleet apply examples/notes")
     create_user = "python manage.py createsuperuser --noinput --username ada --email ada@example.org"
     guest.run(f"{AS_ADMIN} loggos fleet exec notes -- {create_user}")
