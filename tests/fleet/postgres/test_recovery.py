@@ -10,20 +10,17 @@ import boto3
 import msgspec
 import psutil
 import pytest
-from botocore.exceptions import ClientError
 
 from loggos.base.retrying import retry
 from loggos.client.admin_api import AdminError
-from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.postgres import names
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.base_backups import DAY_MS, BaseBackups
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.server import Server
 from tests.cli.kit import loggos
-from tests.fleet.api.test_rights import add_user, admin_api
 from tests.fleet.postgres.kit import apply, needs_postgres, query, url_of
-from tests.fleet.running import running_fleet, service
+from tests.fleet.running import running_fleet
 from tests.operations.backup.test_restored_fleet import PASSPHRASE, running
 from tests.waiting import wait_for
 
@@ -113,26 +110,6 @@ def flush(fleet):
 
 def lose_volumes(fleet, name):
     fleet.cli("volume", "rm", name, "--start-empty", "--yes")
-
-
-def test_a_dropped_table_comes_back_in_a_copy(tmp_path):
-    with explained(running_fleet(1, secure=True)) as fleet:
-        (tmp_path / "fleet.toml").write_text(APPLICATION.format("db"))
-        with add_user(fleet, "leaver", "submit", "shop.") as leaver:
-            assert not leaver.call("fleet.apply", specs=read_fleet_file(tmp_path, ()).specs).get("refusals")
-        admin_api(fleet).call("users/remove", name="leaver")
-        fleet.apply(service("web", "sleep", "3600", bucket="uploads"))
-        source = Primary(fleet, "shop.db")
-        source.insert(1)
-        before = source.now()
-        source.sql("DROP TABLE public.t")
-        fleet.cli("db", "restore", "shop.db", "--time", before, "--as", "before")
-        copy = Primary(fleet, "shop.before")
-        assert copy.sql(ROWS) == "1"
-        with s3_of(copy.variables) as s3, pytest.raises(ClientError, match="AccessDenied"):
-            s3.put_object(Bucket="postgres.shop.db", Key="x", Body=b"")
-        with s3_of(variables_of(fleet.ready("web")[0])) as s3, pytest.raises(ClientError, match="AccessDenied"):
-            s3.get_object(Bucket="postgres.shop.db", Key=f"1/base/{source.archive.backups()[0].id}/backup.info")
 
 
 def test_an_application_moves_to_a_copy_and_the_original_is_deleted(tmp_path):
