@@ -66,6 +66,9 @@ def test_the_prompt_waits_for_a_semicolon_outside_quotes():
     [
         ("t._key->>'id'", {KEY_AS_JSON, KEY_IS_READ}),
         ("json_extract(t._key, 'id')", {KEY_AS_JSON, KEY_IS_READ}),
+        ("_key.json_extract('id')", {KEY_AS_JSON, KEY_IS_READ}),
+        ("rank() OVER (ORDER BY (_key)->>'id')", {KEY_AS_JSON, KEY_IS_READ}),
+        ("count(*) FILTER (WHERE (t._key)::JSON IS NULL)", {KEY_AS_JSON, KEY_IS_READ}),
         ("CAST(_key AS JSON)", {KEY_AS_JSON, KEY_IS_READ, KEY_PASSED_ON}),
         ("decode(_key)->>'id'", {KEY_AS_BYTES, KEY_IS_READ}),
         ("_key AS k", {KEY_PASSED_ON, KEY_IS_READ}),

@@ -31,7 +31,8 @@ _BYTES_CALL: Final = r"(?:decode|octet_length|base64|to_base64) \("
 _KEY: Final = r"(?:\S+ \. )?_key"
 _TRAITS: Final = {
     USES_JSON: rf" (?:->|{_JSON_CALL}|: : json|as json) ",
-    KEY_AS_JSON: rf" _key (?:->|: : json|as json) | {_JSON_CALL} {_KEY} [,)] ",
+    KEY_AS_JSON: rf" _key (?:->|: : json|as json|\. {_JSON_CALL}) | {_JSON_CALL} {_KEY} [,)] "
+    rf"| (?:by|where) \( {_KEY} \) (?:->|: : json) ",
     KEY_AS_BYTES: rf" {_BYTES_CALL} {_KEY} ",
     KEY_PASSED_ON: rf" (?!{_BYTES_CALL}|{_JSON_CALL}|count |by |where )\S+ (?:\(|: =?) ?{_KEY} "
     rf"| , {_KEY} \) | _key (?!as json |from |is |in |not |like |and |or |desc |asc |order |limit |having )\w",
