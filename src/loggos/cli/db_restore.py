@@ -9,6 +9,7 @@ from typing import Annotated
 import msgspec
 from typer import Argument, Option
 
+from loggos.base.errors import LoggosError
 from loggos.cli.connection import fleet_client
 from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
@@ -56,7 +57,7 @@ def restore(
         if not options.detach:
             revisions = {each.name: each.revision for each in submission.workloads}
             require_success(await_rollout(api, revisions, options.timeout_s, options.as_json), revisions)
-    skipped = () if options.detach else find_database(status_client(options.cluster), spec.name).warnings
+    skipped = () if options.detach else _warnings_of(options.cluster, spec.name)
     for sentence in skipped:
         warn(sentence)
     short = spec.name.removeprefix(f"{spec.application}.")
@@ -66,6 +67,14 @@ def restore(
     elif not options.detach:
         print(f"\nLook at it with `loggos db psql {spec.name}`. To use it, rename the database in the fleet file")
         print(f'to [postgres.{short}], write uses = ["{short}"], and apply the file.')
+
+
+def _warnings_of(cluster: str, name: str) -> tuple[str, ...]:
+    """Return what a restored database runs without. The restore has succeeded even if the admin port cannot be reached."""
+    try:
+        return find_database(status_client(cluster), name).warnings
+    except LoggosError as error:
+        return (f"{name} is restored, but its extensions were not checked: {error}. See `loggos db show {name}`.",)
 
 
 def delete_archive(

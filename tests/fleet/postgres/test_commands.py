@@ -1,6 +1,7 @@
 """`loggos db` on one secured node."""
 
 import json
+import socket
 
 import msgspec
 import pytest
@@ -106,6 +107,17 @@ def test_an_extension_that_cannot_be_created_is_reported_and_stops_nothing(fleet
     assert sql(fleet, "shop.copy", script) == ["42", "pageinspect", "plpgsql"]
     wait_for(lambda: not warnings_of(fleet, "shop.copy"), "the next attempt at the extension", poll_s=2)
     fleet.stop("shop.copy")
+
+
+@pytest.mark.full
+def test_a_restore_succeeds_for_a_user_who_cannot_reach_the_admin_port(fleet, tmp_path):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        consoles = (f"127.0.0.1:{closed.getsockname()[1]}",)
+        replace(load_profile(fleet.cluster.profile), consoles=consoles).save(tmp_path / "far.profile")
+        done = fleet.cli("db", "restore", "shop.db", "--as", "far", "--json", "--profile", "far.profile", cwd=tmp_path)
+    assert "`loggos db show shop.far`" in json.loads(done.stdout)["warning"]
+    fleet.stop("shop.far")
 
 
 @pytest.mark.full
