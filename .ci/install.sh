@@ -9,7 +9,7 @@ export CI=true  # a test that needs the history of the repository then fails wit
 # The Debian guest needs mmdebstrap and User-Mode Linux, and the tests in network namespaces iproute2 and nftables.
 # The tests of backups need sshd and SeaweedFS, which they start on loopback, and those of the alerting rules promtool.
 # The example application needs PostgreSQL and Redis, certificates Pebble, and images skopeo and a registry. pgBackRest needs two libraries.
-# If these cannot be installed, the tests that need them are skipped, and the run reports that.
+# If these cannot be installed, the tests that need them are skipped, and the run reports that. A skipped gate fails it.
 packages=(python3-venv zookeeper haproxy default-jdk-headless maven runc busybox-static chromium curl iproute2 nftables
     mmdebstrap debian-archive-keyring e2fsprogs openssh-server postgresql redis-server pebble skopeo libyaml-0-2 libssh2-1)
 if [ "$(uname -m)" = x86_64 ]; then packages+=(user-mode-linux); fi

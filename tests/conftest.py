@@ -19,7 +19,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests import changes, costs, gates, tiers
 from tests.scale import SCALE
-from tests.skip_ledger import Row, Skip, parse, unexpected
+from tests.skip_ledger import Row, Skip, is_ci, parse, unexpected
 
 LEDGER = Path(__file__).with_name("skips.txt")
 
@@ -73,7 +73,7 @@ class SkipLedger:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.skipped and not hasattr(report, "wasxfail"):
-            self.skips.append(Skip(report.nodeid, reason_of(report)))
+            self.skips.append(Skip(report.nodeid, reason_of(report), is_required=is_ci() and report.tier == "gate"))
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.skipped:
@@ -94,7 +94,7 @@ class SkipLedger:
             word = "UNEXPECTED" if skip in self.unexpected else "expected"
             write(f"  {word} skip: {skip.node_id}: {skip.reason}", red=word == "UNEXPECTED")
         if self.unexpected:
-            write("repair what is missing, or give the skip a row in tests/skips.txt", red=True)
+            write("repair what is missing, or give the skip a row in tests/skips.txt; CI must run every gate", red=True)
 
 
 def reason_of(report: pytest.TestReport | pytest.CollectReport) -> str:

@@ -49,6 +49,7 @@ class Skip(NamedTuple):
 
     node_id: str
     reason: str
+    is_required: bool = False  # it is a gate, and this is CI
 
 
 @cache
@@ -114,6 +115,10 @@ def has_c_client() -> bool:
     return shutil.which("cc") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
+def is_ci() -> bool:
+    return os.environ.get("CI", "").lower() not in ("", "0", "false")
+
+
 @cache
 def has_released_commit() -> bool:
     """Return whether this checkout's history holds every release. A shallow clone or an unpacked archive does not.
@@ -122,7 +127,7 @@ def has_released_commit() -> bool:
     """
     command = ["git", "-C", str(Path(__file__).parent), "rev-list", "--no-walk", *RELEASES, "--"]
     is_present = shutil.which("git") is not None and subprocess.run(command, capture_output=True, check=False).returncode == 0
-    if not is_present and os.environ.get("CI", "").lower() not in ("", "0", "false"):
+    if not is_present and is_ci():
         raise HistoryMissing(
             f"CI is set, and git cannot find the released commits ({', '.join(RELEASES)}) in this checkout, so the upgrade "
             "tests and the API check cannot run. Use a clone with its whole history: run `git fetch --unshallow`, or set "
@@ -202,4 +207,4 @@ def unexpected(
     def expected(skip: Skip) -> bool:
         return any(fnmatchcase(skip.node_id, row.glob) and row.reason in skip.reason and conditions[row.when]() for row in rows)
 
-    return [skip for skip in skips if not expected(skip)]
+    return [skip for skip in skips if skip.is_required or not expected(skip)]
