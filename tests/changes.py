@@ -22,8 +22,8 @@ ROOT = Path(__file__).parents[1]
 TABLE = Path(__file__).with_name("areas.toml")
 GUESTS = "tests/guest/"  # CI runs them by themselves and outside the budget, whenever the change touches them
 # The recorded seconds of CI's quick tests, gates and slow tests together. Three processes share them on two cores.
-BUDGET_S = 3_600
-QUICK_BUDGET_S = 400  # the part of it that the quick tests may take
+BUDGET_S = 3_300
+QUICK_BUDGET_S = 500  # the part of it that the quick tests may take
 
 Areas = Mapping[str, list[str]]  # prefixes of test files, by prefix of a changed path
 
