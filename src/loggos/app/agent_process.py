@@ -12,6 +12,7 @@ import sys
 import sysconfig
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
@@ -35,7 +36,10 @@ from loggos.fleet.api.server import FleetApiServer
 from loggos.fleet.api.sessions import SessionApi
 from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.config import API, fleet_section
+from loggos.fleet.managed.interface import Host
+from loggos.fleet.managed.launch import complete_launch
 from loggos.fleet.measure.api import MeasureApi
+from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Runner
 from loggos.fleet.runner.layout import Layout
@@ -50,9 +54,9 @@ from loggos.node.registrations.state_machine import Address
 from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
 from loggos.operations.databases.archive_api import ArchiveApi
-from loggos.operations.databases.launch import DatabaseStep
 from loggos.operations.databases.shrinking import release_sole_primaries
 from loggos.operations.databases.switchover_api import SwitchoverApi
+from loggos.operations.databases.znodes import read_znode
 from loggos.operations.workloads.archive_rights import ArchiveRights
 from loggos.operations.workloads.bucket_launch import BucketStep
 from loggos.operations.workloads.code_api import CodeApi
@@ -160,10 +164,11 @@ class AgentProcess(NodeChild):
         secrets = (self._secret_store.deliver, self._certificates.prepare)
         self._volume_copies = VolumeCopies(agent, self.code_store)
         volumes = (self._volume_copies.fill, NodeVolumes(agent).mount)
-        self.databases = DatabaseStep(agent, keys, self.private_directory)
+        host = Host(agent, keys, self.private_directory, partial(read_znode, agent))
+        self.databases = DatabaseStep(host)
         bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)
         code = CodeStep(agent, self.code_store)
-        connections = (bucket, addresses.provide, self.databases)
+        connections = (bucket, addresses.provide, partial(complete_launch, host))
         return [renewal.record, code, images, *secrets, credentials.admit, *connections, *volumes, expand_variables]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:

@@ -18,7 +18,7 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.session import exec_command
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
-from loggos.operations.databases.views import DatabaseView
+from loggos.fleet.managed.views import DatabaseView
 
 SWITCHOVER_S: Final = 60.0
 FAILOVER_S: Final = 35.0

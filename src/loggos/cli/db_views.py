@@ -9,7 +9,7 @@ from loggos.cli.connection import admin_addresses
 from loggos.cli.exit_codes import Situation
 from loggos.cli.fleet import text
 from loggos.client.admin_api import AdminClient
-from loggos.operations.databases.views import PAGE, DatabaseList, DatabaseView
+from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView
 
 
 def status_client(cluster: str) -> AdminClient:

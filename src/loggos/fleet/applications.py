@@ -8,6 +8,7 @@ from typing import Final
 
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.workloads import RELEASE, QueueSpec, WorkloadSpec, scoped
 
 APPLICATIONS_LEVEL: Final = 6  # the feature level of all commands in this file
@@ -34,7 +35,7 @@ def is_release_command(spec: WorkloadSpec) -> bool:
 
 def is_released(spec: WorkloadSpec) -> bool:
     """Return whether a workload is a member of its application's releases. A database is not, so that no revert touches it."""
-    return bool(spec.application) and spec.postgres is None
+    return bool(spec.application) and not is_database(spec)
 
 
 class ReleaseState(IntEnum):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.postgres.names import ARCHIVE_PREFIX
 from loggos.fleet.route_owners import bucket_claims
+from loggos.fleet.workloads import BUCKET_NAME
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.protocols.service_watch import Replica, ServiceListing
 
@@ -17,25 +18,14 @@ if TYPE_CHECKING:
 
 _PROTOCOL: Final = "webhdfs"  # under which a node publishes the port that also serves S3
 _RESERVED: Final = ("fleet", "tables", "user", "webhdfs")
-_ARCHIVE_PREFIX: Final = "postgres."
-_NAME: Final = re.compile(r"(?!.*\.\.|(\d+\.){3}\d+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _URL: Final = re.compile(r"https?://[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63})*(?::([1-9][0-9]{0,4}))?")
-
-
-def archive_bucket(database: str) -> str:
-    """Return the bucket with a database's archive. No other workload can have it."""
-    name = _ARCHIVE_PREFIX + database
-    if _NAME.fullmatch(name) and "--" not in name:
-        return name
-    digest = hashlib.sha256(database.encode()).hexdigest()[:24]
-    return f"{_ARCHIVE_PREFIX}{re.sub('[^a-z0-9]', '-', database.lower())[:28]}--{digest}"
 
 
 def bucket_problem(name: str) -> str:
     """Return why a workload cannot have this bucket, or ""."""
-    if name in _RESERVED or name.startswith(_ARCHIVE_PREFIX):
+    if name in _RESERVED or name.startswith(ARCHIVE_PREFIX):
         return f"Loggos itself uses /{name}: choose another bucket"
-    if not _NAME.fullmatch(name):
+    if not BUCKET_NAME.fullmatch(name):
         return "a bucket's name has 3 to 63 lower-case letters, digits, '-' and '.': write it like \"shop-uploads\""
     return ""
 

@@ -7,6 +7,7 @@ from difflib import get_close_matches
 from typing import TYPE_CHECKING
 
 from loggos.fleet.applications import is_released, scope_of
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.release_rules import command_of, needs_command, specs_of
 from loggos.fleet.table_rows import RolloutState, Task, TaskState
 from loggos.fleet.uses import variable_prefix
@@ -115,10 +116,10 @@ def awaited_services(tables: FleetTables, release: AppRelease) -> dict[str, str]
     awaited = {}
     for name in sorted({used for spec in specs_of(tables, release) for used in spec.uses}):
         row = tables.workloads.get(name)
-        is_database = row is not None and not row.is_stopped and tables.spec_of(row).postgres is not None
-        is_changing = is_database and tables.workloads[name].rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
+        has_data = row is not None and not row.is_stopped and is_database(tables.spec_of(row))
+        is_changing = has_data and tables.workloads[name].rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
         if name in by_command:  # an update would restart the database in the middle of a migration
             awaited[name] = why_unavailable(tables, name) or ("is rolling out" if is_changing else "")
-        elif is_changing or (is_database and not tables.workloads[name].stable):
+        elif is_changing or (has_data and not tables.workloads[name].stable):
             awaited[name] = why_unavailable(tables, name)
     return {name: why for name, why in awaited.items() if why}

@@ -6,6 +6,7 @@ so the defaults that users see are filled in when a fleet file is read.
 
 from __future__ import annotations
 
+import re
 from enum import IntEnum
 from typing import Final
 
@@ -25,6 +26,7 @@ PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `log
 TRIAL: Final = "trial-of-node-{node}"  # the task that ends an installation or a restart; it is stopped unless it has failed
 RELEASE: Final = "release"  # within an application, the task that runs its release command
 DEFAULT_QUEUE: Final = "default"
+BUCKET_NAME: Final = re.compile(r"(?!.*\.\.|(\d+\.){3}\d+$)[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 READY_TCP: Final = "tcp"  # a replica is ready once its port accepts connections
 STOP_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGWINCH", "SIGKILL")
 

@@ -12,9 +12,9 @@ import pytest
 
 from loggos.cli.connection import admin_addresses
 from loggos.client.admin_api import AdminClient
+from loggos.fleet.managed.views import PAGE, PRIMARY, STANDBY, SYNC_STANDBY, DatabaseList
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.names import INSTANCE_FILE, SUPERUSER
-from loggos.operations.databases.views import PAGE, PRIMARY, STANDBY, SYNC_STANDBY, DatabaseList
 from tests.fleet.postgres.failovers import suspended
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query, url_of
 from tests.fleet.running import is_alive, running_fleet

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.base.events import NodeReplaced
-from loggos.operations.databases.status import database_view
+from loggos.fleet.postgres.service import POSTGRES
+from loggos.fleet.postgres.status import view as database_view
 from loggos.operations.problems.databases import database_problems, waiting_problems
 from tests.fleet.machine.test_volumes import running
 
@@ -48,7 +49,7 @@ def tree_of(znodes):
 def test_the_znodes_decide_the_state_and_the_problems(change, state, kinds):
     world, _ = running()
     view = database_view(world.machine, tree_of(HEALTHY | change), world.workload())
-    assert (view.state, [each.problem.kind for each in database_problems(view)]) == (state, kinds)
+    assert (view.state, [each.problem.kind for each in database_problems(view, POSTGRES)]) == (state, kinds)
 
 
 @pytest.mark.parametrize("standby", [STANDBY, None])
@@ -57,7 +58,7 @@ def test_the_archive_is_recommended_only_if_no_running_standby_can_be_promoted(s
     change = {"10/leader": None, "10/members/replica-0": None, "10/members/replica-1": standby}
     change["10/sync"] = {"leader": "replica-0", "sync_standby": "replica-1"}
     view = database_view(world.machine, tree_of(HEALTHY | change), world.workload())
-    (found,) = database_problems(view)
+    (found,) = database_problems(view, POSTGRES)
     assert ("Only replica 0 or replica 1 can" in found.problem.remedy) == (standby is None)
 
 

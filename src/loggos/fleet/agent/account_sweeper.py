@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.agent.launch import database_account
+from loggos.fleet.agent.launch import account_of
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.settings import APPLICATION_PREFIX
 
@@ -26,7 +27,7 @@ async def sweep_accounts(agent: Agent, runner: RunnerClient) -> None:
     while True:
         has_changed.clear()
         kept = set(agent.machine.applications.keys())
-        databases = [database_account(row.name) for row in agent.machine.workloads if agent.machine.spec_of(row).postgres]
+        databases = [account_of(spec) for spec in map(agent.machine.spec_of, agent.machine.workloads) if is_database(spec)]
         try:
             is_done = await runner.keep_accounts([APPLICATION_PREFIX + name for name in sorted(kept)] + databases)
         except RunnerUnavailableError:  # which the node's monitor reports

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from loggos.base.errors import LoggosError
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, PROXY_ACCOUNT, TASKS_ACCOUNT
 from loggos.fleet.table_rows import Task
@@ -28,15 +29,10 @@ class LaunchError(LoggosError):
         self.is_passing = is_passing
 
 
-def database_account(name: str) -> str:
-    """Return a database's account, which is isolated like an application's. No application's name contains a dot."""
-    return f"{APPLICATION_PREFIX}{name}.pg"
-
-
 def account_of(spec: WorkloadSpec) -> str:
     """Return the runner's account under which the tasks of a workload run."""
-    if spec.postgres is not None:
-        return database_account(spec.name)
+    if suffix := managed_of(spec).account_suffix:  # It is isolated like an application's, whose name contains no dot.
+        return APPLICATION_PREFIX + spec.name + suffix
     if spec.application:
         return APPLICATION_PREFIX + spec.application
     return PROXY_ACCOUNT if spec.acts_as == PROXY else TASKS_ACCOUNT

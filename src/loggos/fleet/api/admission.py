@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from loggos.fleet.api.calls import FleetRight, allows, require
 from loggos.fleet.api.views import Refusal
 from loggos.fleet.applications import prefix_of, scope_of
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.release_rules import left_out
 from loggos.fleet.route_owners import site_of
 from loggos.fleet.table_rows import FleetNode, Revision, VolumeState
@@ -39,8 +40,8 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
         require(access, call, FleetRight.SUBMIT, name)
     for used in spec.uses:  # whose address may come with a password
         require(access, call, FleetRight.SUBMIT, used)
-    if spec.postgres is not None and spec.postgres.restore_from:  # the copy reveals all of its data
-        require(access, call, FleetRight.SUBMIT, spec.postgres.restore_from)
+    if source := managed_of(spec).source(spec):  # the copy reveals all of its data
+        require(access, call, FleetRight.SUBMIT, source)
     principal = call.principal
     lacking = [] if principal.is_unrestricted else [role for role in spec.roles if role not in principal.roles]
     if lacking:
@@ -118,7 +119,7 @@ def renamed_volumes(tables: FleetTables, specs: Sequence[WorkloadSpec], released
         known = {each.name for each in tables.volumes_of(spec.name)}
         known.update(each.name for each in (present[spec.name].volumes if spec.name in present else ()))
         near = (each for each in left if scope_of(each.workload) == scope_of(spec.name))
-        alike = [each for each in near if (present[each.workload].postgres is None) == (spec.postgres is None)]
+        alike = [each for each in near if managed_of(present[each.workload]) is managed_of(spec)]
         if alike and any(each.name not in known for each in spec.volumes):
             what = f"it would start empty, while the data stays in the volume {alike[0].label}"
             yield Refusal(spec.name, "", f"{what}: check the names, or apply with --replace to start empty")
@@ -145,6 +146,6 @@ def impossible_resources(specs: Iterable[WorkloadSpec], nodes: Sequence[FleetNod
         size_mib = sum(volume.size_mib for volume in spec.volumes)
         if all(0 < node.offer.disk_mib < size_mib for node in nodes):
             reason = f"no node can hold {size_mib:,} MiB: the largest disk has {max(each.offer.disk_mib for each in nodes):,} MiB"
-            key = "size" if spec.postgres else "volumes"
+            key = "size" if is_database(spec) else "volumes"
             refusals.append(Refusal(spec.name, key, f"{reason}. Lower size, or add a node with a larger disk"))
     return refusals

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from loggos.fleet.api.views import Finding
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.constraints import admits
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED, VOLUME_MISSING
 from loggos.fleet.table_rows import Cause, Condition, Exit, FleetNode, RolloutState, RunState, Task, TaskState
 from loggos.fleet.trials import CRASHED, healthy_ms
@@ -268,8 +269,8 @@ def _why_not_ready(spec: WorkloadSpec, task: Task) -> Finding | None:
         return ending
     if not task.health or task.health.startswith(WAITS_FOR):
         return None
-    if spec.postgres:
-        what = f"Replica {task.number} is not ready, as during a restore, a clone or a replay of WAL."
+    if reasons := managed_of(spec).slow_starts:
+        what = f"Replica {task.number} is not ready, as during {reasons}."
         return Finding("unhealthy", what, f"See `loggos db show {spec.name}`.", tasks=(task.id,), log_task=task.id)
     name, target = split_check(spec.ready)
     port = f"$PORT_{name.upper()}" if name else "$PORT"

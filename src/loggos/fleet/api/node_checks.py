@@ -18,6 +18,7 @@ from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.references import reference_warnings
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.history.recorder import ask_all
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.spec_levels import SPEC_LEVEL, later_setting
 from loggos.fleet.workloads import PROXY, WorkloadSpec
 from loggos.protocols.routes import split_route
@@ -98,7 +99,7 @@ def _taken_ports(spec: WorkloadSpec, nodes: Mapping[int, NodeFacts]) -> Iterator
 def unsupported(spec: WorkloadSpec, runner: str, proxy: str) -> Iterator[Refusal]:
     """Yield a refusal for what older processes cannot do. `runner` and `proxy` describe those, if there are any."""
     if runner and (key := next((key for key in ("volumes", "ports", "uses") if getattr(spec, key)), "")):
-        yield Refusal(spec.name, "" if spec.postgres else key, f"{runner}, and has no volumes or addresses: {_RUNNER_ADVICE}")
+        yield Refusal(spec.name, "" if is_database(spec) else key, f"{runner}, and has no volumes or addresses: {_RUNNER_ADVICE}")
     if proxy and any(route.path or route.port for route in map(split_route, spec.routes)):
         yield Refusal(spec.name, "route", f"{proxy}, and has no path or TCP routes: {_PROXY_ADVICE}")
     if proxy and spec.bucket_url:
@@ -109,8 +110,7 @@ def unsupported(spec: WorkloadSpec, runner: str, proxy: str) -> Iterator[Refusal
 
 def _warnings(specs: Sequence[WorkloadSpec], runner: str, proxy: str) -> Iterator[str]:
     for spec in specs:
-        if spec.postgres and spec.count == 2:
-            yield f"{spec.name} has 2 replicas, so it stops writing whenever one fails or restarts: use 1 or 3"
+        yield from managed_of(spec).warnings(spec)
     if runner and any(spec.application or spec.stop_signal or spec.image for spec in specs):
         yield f"{runner}, so it stops every process of a task with SIGTERM, and isolates no application: {_RUNNER_ADVICE}"
     if proxy and any(spec.routes for spec in specs):

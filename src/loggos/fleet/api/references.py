@@ -7,7 +7,7 @@ from difflib import get_close_matches
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.postgres.names import login_variables
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.release_rules import with_implied_secrets
 from loggos.fleet.uses import REFERENCE, address_variables, variable_prefix
 from loggos.fleet.workloads import WorkloadSpec
@@ -59,6 +59,6 @@ def _variables(tables: FleetTables, spec: WorkloadSpec, given: Mapping[str, Work
     used = [each for name in spec.uses if (each := given.get(name) or stored.get(name))]
     for service in used:
         yield from address_variables(variable_prefix(spec, service.name), "", dict.fromkeys(("", *service.ports), 0))
-    databases = [service.name for service in used if service.postgres]
-    for name in databases:
-        yield from login_variables(variable_prefix(spec, name), "", "", "", is_only=len(databases) == 1)
+    kinds = list(map(managed_of, used))
+    for service, managed in zip(used, kinds, strict=True):
+        yield from managed.client_variables(variable_prefix(spec, service.name), is_only=kinds.count(managed) == 1)

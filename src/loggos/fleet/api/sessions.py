@@ -22,6 +22,7 @@ from loggos.fleet.applications import prefix_of
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.commands import Apply, Stop
 from loggos.fleet.controller.step import describe_exit
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_WAIT_S
 from loggos.fleet.spec_levels import SPEC_LEVEL
 from loggos.fleet.table_rows import Cause, Revision, TaskState
@@ -94,7 +95,7 @@ class _Relayed(msgspec.Struct, frozen=True):
 
 def session_spec(spec: WorkloadSpec, request: OpenSession) -> WorkloadSpec:
     """Return a task that has the environment of `spec`, but none of its routes, schedule, lease or fixed port."""
-    memory_mib = request.memory_mib or (CLIENT_MEMORY_MIB if spec.postgres else spec.resources.memory_mib)
+    memory_mib = request.memory_mib or (CLIENT_MEMORY_MIB if is_database(spec) else spec.resources.memory_mib)
     return WorkloadSpec(
         request.task_name,
         Kind.TASK,
@@ -109,7 +110,7 @@ def session_spec(spec: WorkloadSpec, request: OpenSession) -> WorkloadSpec:
         environment=spec.environment,
         secrets=spec.secrets,
         roles=spec.roles,
-        uses=(spec.name,) if spec.postgres else spec.uses,
+        uses=(spec.name,) if is_database(spec) else spec.uses,
         bucket=spec.bucket,
         bucket_url=spec.bucket_url,
         may_submit=spec.may_submit,

@@ -11,7 +11,6 @@ from typing import Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.applications import is_release_command
-from loggos.fleet.export.databases import cluster
 from loggos.fleet.export.dialect import object_name, workload_name
 from loggos.fleet.export.differences import Difference, differences
 from loggos.fleet.export.dockerfile import dockerfile, dockerignore
@@ -20,6 +19,7 @@ from loggos.fleet.export.pods import pod_template, seconds
 from loggos.fleet.export.yaml_text import to_yaml
 from loggos.fleet.fleet_file.reader import FleetFile, Source
 from loggos.fleet.fleet_file.values import shown
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.workloads import PROXY, WorkloadSpec
 from loggos.lib.tabular.text import describe_error
 
@@ -69,7 +69,7 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
     images: dict[Source, str] = {}
     documents: list[str] = []
     release: list[str] = []
-    with_pods = [spec for spec in file.specs if spec.name != PROXY and not spec.postgres]
+    with_pods = [spec for spec in file.specs if spec.name != PROXY and not is_database(spec)]
     for spec in sorted(with_pods, key=lambda each: bool(each.volumes)):  # so that the first image is not that of a store
         source = file.sources[spec.name]
         if source.reference is not None:
@@ -86,8 +86,8 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
         template = pod_template(spec, images[source], is_built=source.image is None, used=used)
         objects = manifests(spec, template, has_tls=has_tls, is_used=any(spec.name in each.uses for each in file.specs))
         (release if is_release_command(spec) else documents).extend(map(to_yaml, objects))
-    if databases := [to_yaml(cluster(spec)) for spec in file.specs if spec.postgres]:
-        files[DATABASES_NAME] = "---\n".join(databases)
+    if databases := [each for spec in filter(is_database, file.specs) for each in managed_of(spec).export_part().manifests(spec)]:
+        files[DATABASES_NAME] = "---\n".join(map(to_yaml, databases))
         commands.append(shlex.join(["kubectl", "apply", "-f", str(folder / DATABASES_NAME)]))
     elif not documents:
         raise InputError(f"{file.path} has no service and no task, so there is nothing to export")

@@ -12,6 +12,7 @@ from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METR
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
 from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.fleet_file.values import shown
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.uses import REFERENCE, variable_prefix
 from loggos.fleet.workloads import PROXY, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
@@ -100,8 +101,8 @@ def _of_workload(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str
     """Yield each difference with the key that causes it."""
     if (name := dialect.workload_name(spec)) != spec.name.replace(".", "-"):
         yield "", f"Kubernetes does not accept this name, so it is called {name}"
-    if spec.postgres:
-        yield from _of_database(spec)
+    if is_database(spec):
+        yield from managed_of(spec).export_part().differences(spec)
         return
     yield from _of_state(file, spec)
     for key, advice in _WITHOUT_COUNTERPART.items():
@@ -124,11 +125,6 @@ def _of_workload(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str
     yield from _of_placement(spec)
 
 
-def _of_database(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    yield "", "it becomes a Cluster of CloudNativePG: install that operator, and set the version, placement and backups there"
-    yield "", f"it starts empty: before the other objects are applied, load the output of `loggos db dump {spec.name}` as app"
-
-
 def _of_state(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     if spec.volumes:
         yield "volumes", "its claims start empty, have the default storage class, and are not backed up: copy the data yourself"
@@ -138,10 +134,8 @@ def _of_state(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
         yield "uses", f"{name} is not in this file, so its variables are left out: set them in the ConfigMap {SETTINGS_NAME}"
     if spec.uses and any(REFERENCE.search(value.rpartition("@")[0]) for _, value in spec.environment):
         yield "env", "a password that is put into a URL is not percent-encoded: use only letters and digits"
-    for database in (each for each in file.specs if each.postgres and each.name in spec.uses):
-        name = f"{variable_prefix(spec, database.name)}_CA_FILE"
-        if any(name in REFERENCE.findall(value) for _, value in spec.environment):
-            yield "env", f"{name} is not set: mount ca.crt from the Secret that CloudNativePG names CLUSTER-ca, and use its path"
+    for database in (each for each in file.specs if is_database(each) and each.name in spec.uses):
+        yield from managed_of(database).export_part().client_differences(variable_prefix(spec, database.name), spec)
 
 
 def _of_traffic(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:

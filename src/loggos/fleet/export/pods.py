@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from loggos.fleet.applications import INSTALLER_PREFIX, prefix_of
-from loggos.fleet.export.databases import POSTGRES_PORT, login_references, primary_host
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
 from loggos.fleet.fleet_file.values import SHELL
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.uses import REFERENCE, address_variables, split_check, variable_prefix
 from loggos.fleet.workloads import READY_TCP, Kind, Resources, VolumeSpec, WorkloadSpec
@@ -156,12 +156,16 @@ def _probe(spec: WorkloadSpec, check: str, **settings: int) -> Manifest | None:
 
 def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifest]:
     """Return the variables through which a workload finds what it uses."""
-    databases = [each for each in used if each.postgres]
+    kinds = list(map(managed_of, used))
     variables = []
-    for each in databases:
-        variables += login_references(variable_prefix(spec, each.name), each, is_only=len(databases) == 1)
+    for each in filter(is_database, used):
+        is_only = kinds.count(managed_of(each)) == 1
+        variables += managed_of(each).export_part().login_references(variable_prefix(spec, each.name), each, is_only=is_only)
     for each in used:
-        host, ports = (primary_host(each), {"": POSTGRES_PORT}) if each.postgres else (workload_name(each), service_ports(each))
+        host, ports = workload_name(each), service_ports(each)
+        if is_database(each):
+            host, port = managed_of(each).export_part().address(each)
+            ports = {"": port}
         values = address_variables(variable_prefix(spec, each.name), host, ports)
         variables += [{"name": name, "value": value} for name, value in values.items()]
     return variables

@@ -12,6 +12,7 @@ from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_command, parse_name
 from loggos.fleet.fleet_file.workload import SHARED_KEYS, TASK_KEYS
+from loggos.fleet.managed.registry import is_database
 from loggos.fleet.secrets.variables import variable_problem
 from loggos.fleet.workloads import PROXY, RELEASE, SecretRef, WorkloadSpec, scoped
 
@@ -51,7 +52,7 @@ class ApplicationTable:
         """Give the release command the file's databases that are used, unless it has one, or its own `uses`."""
         if self.release is None or "uses" in self.release.values:
             return specs
-        databases = {spec.name for spec in specs if spec.postgres} & {used for spec in specs for used in spec.uses}
+        databases = {spec.name for spec in specs if is_database(spec)} & {used for spec in specs for used in spec.uses}
         command = next(spec for spec in specs if spec.name == scoped(self.name, RELEASE))
         uses = tuple(sorted(databases.union(command.uses))) if databases.isdisjoint(command.uses) else command.uses
         return [replace(spec, uses=uses) if spec is command else spec for spec in specs]

@@ -15,7 +15,6 @@ from loggos.base.errors import InputError
 from loggos.fleet.code.requirements import Packaging
 from loggos.fleet.fleet_file import workload
 from loggos.fleet.fleet_file.application import read_application
-from loggos.fleet.fleet_file.postgres import read_postgres
 from loggos.fleet.fleet_file.proxy import read_proxy
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import (
@@ -29,6 +28,7 @@ from loggos.fleet.fleet_file.values import (
     suggestion,
 )
 from loggos.fleet.images.registry import Reference, parse_reference
+from loggos.fleet.managed.registry import DATABASES, is_database
 from loggos.fleet.workloads import PROXY, Amounts, QueueSpec, WorkloadSpec, scoped
 from loggos.lib.tabular.text import decode_text, describe_error
 
@@ -100,14 +100,16 @@ def read_fleet_file(path: Path, policies: Collection[str] = ()) -> FleetFile:
 def parse_fleet_file(text: str, path: Path, policies: Collection[str] = ()) -> FleetFile:
     """Parse the text of the fleet file at `path`, against whose folder `code` and `image` are resolved. Raises InputError."""
     root = _parse_toml(text, str(path))
-    root.check_keys(("service", "task", "postgres", "queue", PROXY, "defaults", "application"))
+    readers = {"service": workload.read_service, "task": workload.read_task}
+    readers |= {each.table: each.table_part().expand for each in DATABASES}
+    root.check_keys((*readers, "queue", PROXY, "defaults", "application"))
     defaults = root.table("defaults")
     workload.check_defaults(defaults)
     application = read_application(root, defaults)
     sections: dict[str, Section] = {}
     sources: dict[str, Source] = {}
     specs: list[WorkloadSpec] = []
-    for kind, read in (("service", workload.read_service), ("task", workload.read_task), ("postgres", read_postgres)):
+    for kind, read in readers.items():
         for own_name, section in application.tables(kind, _named_tables(root.table(kind), defaults)).items():
             name = scoped(application.name, own_name)
             if name == PROXY or name in sections:
@@ -115,7 +117,7 @@ def parse_fleet_file(text: str, path: Path, policies: Collection[str] = ()) -> F
                 raise section.error("", f"the name belongs to {owner}: use another")
             spec = read(name, section)
             sections[name] = section
-            if spec.postgres:
+            if is_database(spec):
                 sources[name] = Source()
                 specs.append(spec)
                 continue

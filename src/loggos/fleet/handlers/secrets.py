@@ -22,7 +22,8 @@ from loggos.fleet.bounds import (
 )
 from loggos.fleet.commands import RESEAL_LEVEL, Admit, RemoveSecret, Reseal, SeedDatabase, SetSecret
 from loggos.fleet.handlers.releases import ReleaseHandlers
-from loggos.fleet.postgres.names import SEED_PREFIX, namespace_of
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.postgres.names import SEED_PREFIX
 from loggos.fleet.release_rules import intended_release, listed_secrets, specs_of, with_current_secrets
 from loggos.fleet.table_rows import Secret, VolumeState
 from loggos.fleet.validation import NAME_RULE, is_name
@@ -65,9 +66,10 @@ class SecretHandlers(ReleaseHandlers):
             roles = (ADMIN_ROLE,)
         elif spec.is_run_as_submitter and submitter:
             user = submitter
-        if spec.postgres is not None and not spec.acts_for_submitter:
+        managed = managed_of(spec)
+        if managed.archive(spec.name) and not spec.acts_for_submitter:
             submitter = NODE_USER  # lends only the archive, which must outlast every user
-        znodes = namespace_of(spec.name) if spec.postgres else ""
+        znodes = managed.znodes(spec.name)
         self.emit(TaskAdmitted(task.id, user, command.verifier, roles, submitter, spec.may_submit, znodes))
         return 0
 

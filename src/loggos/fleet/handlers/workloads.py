@@ -24,7 +24,7 @@ from loggos.fleet.commands import Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.controller.commands import EndRun, FailRollout, FinishRollout, Halt, SupersedeRun
 from loggos.fleet.dependencies import uses_problems
 from loggos.fleet.handlers.revisions import RevisionSteps, allowed_replicas, declared_replicas
-from loggos.fleet.postgres.rules import version_change_problem
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.release_rules import with_implied_secrets
 from loggos.fleet.route_owners import route_conflicts
 from loggos.fleet.table_rows import RolloutState, RunState, Workload
@@ -109,13 +109,12 @@ class WorkloadHandlers(RevisionSteps):
         workload = self.workloads.get(spec.name)
         if workload is None:
             return
-        if (self.spec_of(workload).postgres is None) != (spec.postgres is None):
-            what = "a service" if spec.postgres else "a database"
-            raise RejectedKeyError(spec.name, "", f"it exists as {what}: remove it first, or choose another name")
+        present = managed_of(self.spec_of(workload))
+        if present is not managed_of(spec) and (present.is_database or is_database(spec)):
+            raise RejectedKeyError(spec.name, "", f"it exists as a {present.noun}: remove it first, or choose another name")
         stable = self.revisions.get((spec.name, workload.stable))
-        present = stable.spec.postgres if stable else None
-        if present and spec.postgres and (problem := version_change_problem(present.version, spec.postgres.version)):
-            raise RejectedKeyError(spec.name, "version", problem)
+        if stable and (problem := present.change_problem(stable.spec, spec)):
+            raise RejectedKeyError(spec.name, *problem)
 
     def _check_scope(self, spec: WorkloadSpec, released: str) -> None:
         """Reject what would change an application without a release (F12). A temporary task or a database may join one."""
@@ -123,7 +122,7 @@ class WorkloadHandlers(RevisionSteps):
         application = self.applications.get(scope)
         if (released and spec.application == released) or (not spec.application and application is None):
             return
-        needs_no_release = spec.postgres is not None or (spec.kind is Kind.TASK and spec.is_temporary)
+        needs_no_release = is_database(spec) or (spec.kind is Kind.TASK and spec.is_temporary)
         is_guest = spec.application and needs_no_release and not self.released_revisions(spec.name)
         if released or not is_guest or application is None or application.is_removed:
             raise CommandRejectedError(f"{spec.name} belongs to the application {scope}: apply that application's fleet file")
@@ -211,7 +210,7 @@ class WorkloadHandlers(RevisionSteps):
         if spec.kind is Kind.TASK or spec.is_on_every_node:
             what = "is a task" if spec.kind is Kind.TASK else "runs on every node"
             raise CommandRejectedError(f"{spec.name} {what}, so it cannot be scaled")
-        if spec.postgres is not None:  # its instances must learn whether commits need a standby
+        if is_database(spec):  # its instances must learn how many they are
             raise CommandRejectedError(f"{spec.name} is a database: change replicas in its fleet file, and apply that")
         least, most = allowed_replicas(spec, 0), allowed_replicas(spec, COUNT_MAX)
         if not least <= command.replicas <= most:

@@ -14,6 +14,7 @@ from loggos.base.plurals import counted
 from loggos.fleet.impact.inputs import ClusterState
 from loggos.fleet.impact.results import Fate, Limit
 from loggos.fleet.impact.services import Replicas
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.measure.headroom import Headroom, figure, rate
 from loggos.fleet.workloads import PROXY, Signal
 
@@ -100,7 +101,7 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
     cores = state.use[name].cpu_milli / 1000 / replicas.workers if name in state.use else 0
     if stress <= 1 or (load <= 1 and cores < IDLE_CORES):
         return ""
-    if not spec.postgres and load * cores / stress <= ONE_PROCESS_CORES < load * cores:
+    if not managed_of(spec).uses_many_cores and load * cores / stress <= ONE_PROCESS_CORES < load * cores:
         return f"a replica would need {load * cores:.1f} cores, which one process may not be able to use"
     if name == PROXY:
         return ""

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from loggos.base.plurals import counted
 from loggos.fleet.impact.results import FATES, Effect, Fate, Loss
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.placement.node_loss import replacement_ms
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.table_rows import Task, VolumeState
@@ -64,11 +65,11 @@ class Replicas(NamedTuple):
 def service_effect(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> Effect:
     """Return the fate of a service or database by its own replicas."""
     spec = replicas.spec
-    if spec.postgres is not None and replicas.serving:
+    if managed_of(spec).is_synchronous and replicas.serving:
         fate, why = _database_fate(replicas, has_quorum=has_quorum)
     else:
         fate, why = _service_fate(replicas, has_quorum=has_quorum, is_removal=is_removal)
-    return Effect("database" if spec.postgres else "service", spec.name, fate, why, replicas.serving)
+    return Effect("database" if is_database(spec) else "service", spec.name, fate, why, replicas.serving)
 
 
 def _service_fate(replicas: Replicas, *, has_quorum: bool, is_removal: bool) -> tuple[Fate, str]:
@@ -151,7 +152,7 @@ def lost_volumes(tables: Tables, services: Mapping[str, Replicas], absent: Colle
         own = [each for each in created if each.workload == name]
         gone = [each for each in own if each.node in absent]
         replicas = services.get(name)
-        if replicas is None or replicas.spec.postgres is None:
+        if replicas is None or not managed_of(replicas.spec).is_synchronous:
             yield from (Loss("volume", f"the volume {each.label} on node {each.node}", name) for each in gone)
         elif len(gone) == len(own):
             yield Loss("commits", f"the database {name}, except what its archive and backups have", name)

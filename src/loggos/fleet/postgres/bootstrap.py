@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.buckets import archive_bucket
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE
 from loggos.fleet.postgres.base_backups import status_of
@@ -20,7 +19,7 @@ from loggos.fleet.postgres.configuration import tunable_settings
 from loggos.fleet.postgres.generations import Generation, Generations
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.modules import create_extensions, module_warnings, modules_of, with_installed_modules
-from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, WARNINGS_ZNODE
+from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.recovery import recover, running
 

@@ -7,10 +7,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from loggos.base.addresses import join_address
-from loggos.fleet.buckets import archive_bucket
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.instance import Instance
-from loggos.fleet.postgres.names import API_USER, REPLICATOR, SUPERUSER, member_name
+from loggos.fleet.postgres.names import API_USER, REPLICATOR, SUPERUSER, archive_bucket, member_name
 from loggos.fleet.postgres.rules import SHARED_SETTINGS
 
 TTL_S: Final = 20  # the least that Patroni accepts

@@ -22,7 +22,6 @@ from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.buckets import archive_bucket
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE
 from loggos.fleet.postgres.base_backups import BaseBackups
@@ -30,7 +29,7 @@ from loggos.fleet.postgres.bootstrap import checked, ensure_data
 from loggos.fleet.postgres.configuration import local_configuration, shared_configuration
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.modules import Extensions
-from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE
+from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.postmaster import remove_stale_lock
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.rules import version_change_problem

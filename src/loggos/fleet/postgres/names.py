@@ -1,6 +1,10 @@
 """The names that a database's launcher, the agents and the state machine share."""
 
+import hashlib
+import re
 from typing import Final
+
+from loggos.fleet.workloads import BUCKET_NAME
 
 DATABASE: Final = "app"  # the same everywhere, like the roles, so that a restored copy may have any name
 OWNER: Final = "app"
@@ -9,6 +13,7 @@ REPLICATOR: Final = "replicator"
 API_USER: Final = "patroni"
 API_PORT: Final = "patroni"
 VOLUME: Final = "data"
+ARCHIVE_PREFIX: Final = "postgres."
 SEED_PREFIX: Final = ".postgres."  # before a database's name. No user can set such a secret, and no application owns it
 # Znodes below a database's namespace.
 VERSION_ZNODE: Final = "version"  # the major version of its data
@@ -16,6 +21,15 @@ WARNINGS_ZNODE: Final = "warnings"  # a JSON list with a sentence for each modul
 # Files in an instance's $LOGGOS_SECRETS.
 INSTANCE_FILE: Final = ".instance.json"
 CERTIFICATE_FILE: Final = ".instance.pem"
+
+
+def archive_bucket(database: str) -> str:
+    """Return the bucket with a database's archive. No other workload can have it."""
+    name = ARCHIVE_PREFIX + database
+    if BUCKET_NAME.fullmatch(name) and "--" not in name:
+        return name
+    digest = hashlib.sha256(database.encode()).hexdigest()[:24]
+    return f"{ARCHIVE_PREFIX}{re.sub('[^a-z0-9]', '-', database.lower())[:28]}--{digest}"
 
 
 def authority_file(database: str) -> str:

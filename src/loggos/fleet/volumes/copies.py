@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.table_rows import Volume, VolumeState
 
 if TYPE_CHECKING:
@@ -26,9 +27,9 @@ def spec_of_volume(tables: FleetTables, volume: Volume) -> WorkloadSpec | None:
 
 
 def backup_settings(tables: FleetTables, volume: Volume) -> VolumeSpec | None:
-    """Return a volume's settings if backups copy it. They never copy a database's, which would not be consistent."""
+    """Return a volume's settings if backups copy it. They never copy those of a service that has an archive."""
     spec = spec_of_volume(tables, volume)
-    if spec is None or spec.postgres is not None or not volume.has_data:
+    if spec is None or managed_of(spec).archive(spec.name) or not volume.has_data:
         return None
     return next((each for each in spec.volumes if each.name == volume.name and each.is_backed_up), None)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.commands import FLEET
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.postgres.archive_status import FLUSH_S
 from loggos.fleet.volumes.copies import COPY_S, backup_settings
 
@@ -36,7 +37,8 @@ def preparations(registry: StateMachineRegistry) -> list[Preparation]:
     loss = "may lack the latest commits of database"
     copied = {volume.workload for volume in fleet.volumes if backup_settings(fleet, volume)} if fleet else set()
     copies = [Preparation("volume.copy", name, COPY_S + 30, f"has no current copy of {name}") for name in sorted(copied)]
-    return copies + [Preparation("db.flush", spec.name, FLUSH_S, f"{loss} {spec.name}") for spec in specs if spec.postgres]
+    routes = {spec.name: managed_of(spec).flush_route for spec in specs}
+    return copies + [Preparation(route, name, FLUSH_S, f"{loss} {name}") for name, route in routes.items() if route]
 
 
 async def prepare(config: NodeConfig, registry: StateMachineRegistry) -> dict[str, str]:

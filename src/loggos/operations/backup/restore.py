@@ -32,6 +32,7 @@ from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
 from loggos.fleet.bounds import AMOUNT_MAX
 from loggos.fleet.commands import FLEET
 from loggos.fleet.controller.commands import Lose
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.volumes.copies import copy_path, needed_copies
 from loggos.host.environment import HostEnvironment
@@ -241,7 +242,7 @@ class Restore:
             if volume.has_data and self._files.tree.resolve(copy_path(volume).split("/")[1:]).node is not None:
                 fleet.refill_volume(volume, copy_path(volume), time.time_ns() // 1_000_000)
         for volume in [each for each in fleet.volumes if each.workload in fleet.workloads and each.has_data]:
-            if fleet.spec_of(fleet.workloads[volume.workload]).postgres:  # it recovers from its archive
+            if managed_of(fleet.spec_of(fleet.workloads[volume.workload])).archive(volume.workload):  # from which it recovers
                 fleet.refill_volume(volume, "", time.time_ns() // 1_000_000)
         fleet.fail_pending_releases(self._registry.index, self._registry.stamps)
         fleet.nodes.replace_contents(fleet.nodes.empty_copy())

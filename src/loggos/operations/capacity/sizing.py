@@ -20,6 +20,7 @@ from loggos.fleet.agent.schedules import next_due
 from loggos.fleet.constraints import admits
 from loggos.fleet.fleet_file.values import CPU_MILLI_MAX, MEMORY_MIB_MAX
 from loggos.fleet.history.merge import Point
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.table_rows import FleetNode
 from loggos.fleet.workloads import PROXY, RELEASE, Kind, Signal, WorkloadSpec, scoped
 from loggos.operations.capacity.leaks import Leak, find_leak, is_growing
@@ -35,7 +36,6 @@ SERVICE_SAMPLES_MIN: Final = 6
 BRIEF_SAMPLES: Final = 3  # a service's busiest samples, which the advice ignores because they may be the end of its start
 RUNS_MIN: Final = 3  # of a batch task, before anything is lowered
 HIDDEN_SHARE: Final = 0.98  # a ceiling at the limit only says that the peak is not known
-SHARED_BUFFERS_SHARE: Final = 0.25  # of a database's memory, as in fleet/postgres/configuration.py
 THROTTLED_MAX: Final = 0.1
 THROTTLED_STEPS: Final = 12  # only the last ones count, because `cpu_limit` may have been raised
 METHOD: Final = (
@@ -175,7 +175,7 @@ def leak_of(spec: WorkloadSpec, series: ByMetric, setting: Setting, *, is_known:
         joined[metric] = [point for point in (*older, *setting.recent.get(metric, ())) if point.time_s >= setting.code_since_s]
     limit = spec.resources.memory_mib * _MIB
     levels = [point.mean for point in joined.get("replica_memory", ())]
-    if spec.kind is Kind.TASK or not levels or (spec.postgres and max(levels) - min(levels) < 2 * SHARED_BUFFERS_SHARE * limit):
+    if spec.kind is Kind.TASK or not levels or max(levels) - min(levels) < 2 * managed_of(spec).cache_share * limit:
         return None
     return find_leak(joined, limit, is_known=is_known)
 
@@ -237,8 +237,8 @@ def _advise_memory(found: Sizing, spec: WorkloadSpec, series: ByMetric, setting:
     if found.leak:
         return
     if (mib := _settled(found.memory_mib, need_mib, MEMORY_STEP_MIB)) > found.memory_mib:
-        if spec.postgres and "shared_buffers" not in dict(spec.postgres.settings):  # which grow with the memory
-            with_buffers_mib = MARGIN * _highest_mib(memory) / (1 - MARGIN * SHARED_BUFFERS_SHARE)
+        if share := managed_of(spec).growing_share(spec):
+            with_buffers_mib = MARGIN * _highest_mib(memory) / (1 - MARGIN * share)
             mib = _settled(found.memory_mib, max(need_mib, with_buffers_mib), MEMORY_STEP_MIB)
         found.recommended_memory_mib = min(mib, MEMORY_MIB_MAX)
         return
@@ -246,8 +246,8 @@ def _advise_memory(found: Sizing, spec: WorkloadSpec, series: ByMetric, setting:
         return
     ceiling_mib = _highest_mib(series.get("replica_peak", ()))
     mib = min(_settled(found.memory_mib, max(need_mib, MARGIN * ceiling_mib), MEMORY_STEP_MIB), found.memory_mib)
-    if spec.postgres:
-        found.caveat = "A database uses the rest of its memory for its buffers and the page cache."
+    if caveat := managed_of(spec).memory_caveat:
+        found.caveat = caveat
     elif own := _OWN_LIMIT.search(str((spec.command, spec.environment))):
         found.caveat = f"It may grow to its own limit ({own[0]}), which `memory` must exceed: lower both, or neither."
     elif unseen:

@@ -15,10 +15,9 @@ from msgspec.structs import replace
 from loggos.base.errors import InputError, LoggosError
 from loggos.fleet.api.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
-from loggos.fleet.buckets import archive_bucket
 from loggos.fleet.postgres.archive import is_recoverable, reaches
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus, utc_text
-from loggos.fleet.postgres.names import namespace_of
+from loggos.fleet.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.postgres.rules import version_change_problem
 from loggos.fleet.table_rows import VolumeState
 from loggos.fleet.validation import NAME_RULE, is_name
@@ -29,7 +28,7 @@ from loggos.operations.databases.znodes import data_version, published, with_zno
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.api.workloads import Submit
-    from loggos.operations.databases.launch import DatabaseStep
+    from loggos.fleet.postgres.launch import DatabaseStep
     from loggos.operations.workloads.code_store import CodeStore, StoredArchives
 
 T = TypeVar("T")

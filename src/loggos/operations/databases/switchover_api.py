@@ -13,7 +13,7 @@ from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.operations.databases.launch import DatabaseStep
+    from loggos.fleet.postgres.launch import DatabaseStep
 
 TIMEOUT_S: Final = 25.0  # Patroni waits 20 s for the result, and a client 30 s for the agent
 

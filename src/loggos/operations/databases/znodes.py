@@ -23,10 +23,14 @@ async def with_znodes(agent: Agent, work: Callable[[KazooClient], T]) -> T:
     return await asyncio.to_thread(_as_node, agent.client_addresses(), agent.config.security.secrets, work)
 
 
+async def read_znode(agent: Agent, path: str) -> bytes:
+    """Return the data of a znode, or nothing. Raises ApiError."""
+    return await with_znodes(agent, lambda znodes: znodes.exists(path) and znodes.get(path)[0]) or b""
+
+
 async def published(agent: Agent, name: str, znode: str) -> bytes:
     """Return the data of a znode below a database's namespace, or nothing. Raises ApiError."""
-    path = f"{namespace_of(name)}/{znode}"
-    return await with_znodes(agent, lambda znodes: znodes.exists(path) and znodes.get(path)[0]) or b""
+    return await read_znode(agent, f"{namespace_of(name)}/{znode}")
 
 
 async def data_version(agent: Agent, name: str) -> int:

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from loggos.base.ids import NodeId
 from loggos.files.context import paced, resolve_future
 from loggos.fleet.api.workload_rows import rows_of
+from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.managed.views import DatabaseList
 from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
 from loggos.operations.certificates.hosts import order_plan
 from loggos.operations.certificates.state import CERTIFICATE, host_states
-from loggos.operations.databases.status import database_view
-from loggos.operations.databases.views import DatabaseList
 from loggos.operations.members.zones import member_zones
 from loggos.operations.problems import databases, nodes, security, stored_data, workloads
 from loggos.operations.problems.exchange import Exchange, Reports
@@ -97,8 +97,9 @@ class ProblemChecks:
         fleet = self._fleet
         views = []
         for workload in sorted(fleet.workloads, key=lambda each: each.name):
-            if fleet.spec_of(workload).postgres and may_view(workload.name):
-                view = database_view(fleet, self._node.machine.tree, workload)
+            managed = managed_of(fleet.spec_of(workload))
+            if managed.is_database and may_view(workload.name):
+                view = managed.status_part().view(fleet, self._node.machine.tree, workload)
                 views.append(replace(view, used_by=tuple(filter(may_view, view.used_by))))
         return DatabaseList(tuple(views), is_current)
 
@@ -218,8 +219,9 @@ class ProblemChecks:
                 found += workloads.workload_problems(rows, self._clock.wall_ms())
                 found += risks.of_service(rows)
                 found += databases.waiting_problems(fleet, workload)
-                database = database_view(fleet, self._node.machine.tree, workload) if rows.spec.postgres else None
-                found += databases.database_problems(database) if database else ()
+                managed = managed_of(rows.spec)
+                database = managed.status_part().view(fleet, self._node.machine.tree, workload) if managed.is_database else None
+                found += databases.database_problems(database, managed) if database else ()
                 self._samples += [] if rows.spec.is_temporary else [workloads.sample_of(rows)._replace(database=database)]
         return with_release_problems(fleet, found)
 

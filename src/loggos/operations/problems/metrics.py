@@ -13,7 +13,7 @@ from loggos.operations.problems.kinds import KINDS
 from loggos.operations.problems.model import Problem, ProblemList
 
 if TYPE_CHECKING:
-    from loggos.operations.databases.views import DatabaseView
+    from loggos.fleet.managed.views import DatabaseView
 
 
 class WorkloadSample(NamedTuple):

@@ -24,7 +24,7 @@ from loggos.operations.settings import SETTINGS
 from loggos.security.grants import Operation, Principal, ResourceType
 
 if TYPE_CHECKING:
-    from loggos.operations.databases.views import DatabaseList
+    from loggos.fleet.managed.views import DatabaseList
     from loggos.operations.problems.checks import ProblemChecks
     from loggos.operations.runtime.running_node import RunningNode
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 from loggos.base.addresses import split_address
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.applications import is_release_command
-from loggos.fleet.buckets import archive_bucket, s3_servers
+from loggos.fleet.buckets import s3_servers
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.runner.layout import Layout
 from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES, s3_variables
 from loggos.security.access_keys import derived_secret
@@ -42,7 +43,7 @@ class BucketStep:
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the launch with the bucket's settings. Raises LoggosError or OSError."""
-        bucket = spec.bucket if spec.postgres is None else archive_bucket(spec.name)
+        bucket = managed_of(spec).archive(spec.name) or spec.bucket
         if not bucket:
             return launch
         endpoint = self._nearest_endpoint()
@@ -58,7 +59,8 @@ class BucketStep:
         return replace(launch, environment=with_defaults(launch.environment, variables))
 
     async def _access_key(self, task: Task, spec: WorkloadSpec, bucket: str) -> tuple[str, str]:
-        source = archive_bucket(spec.postgres.restore_from) if spec.postgres and spec.postgres.restore_from else ""
+        managed = managed_of(spec)
+        source = managed.source(spec) and managed.archive(managed.source(spec))
         key_id, secret = await self._keys.issue_access_key(task, spec, bucket, source)
         if self._trusted_cas is None and spec.bucket_url:
             random = self._agent.env.entropy.token(SECRET_BYTES)

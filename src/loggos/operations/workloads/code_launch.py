@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from loggos.fleet.code.request import CODE_VARIABLE, REQUEST_VARIABLE, Request
+from loggos.fleet.managed.registry import MANAGED, managed_of
 from loggos.fleet.runner.containers import SYSTEM_PATH
 from loggos.fleet.runner.layout import Layout
 
@@ -35,11 +36,8 @@ class CodeStep:
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the launch with its `prepare` command. Raises LaunchError."""
-        code = spec.code
-        if spec.postgres is not None:
-            from loggos.fleet.postgres.environment import provide_code
-
-            code = provide_code(self._layout.downloads)
+        managed = managed_of(spec)
+        code = managed.environment_part().provide_code(self._layout.downloads) if managed.has_environment else spec.code
         if code is None:
             return launch
         archive = await self._store.fetch(code.archive)
@@ -51,7 +49,7 @@ class CodeStep:
             inputs=repr((spec.application, spec.secrets, spec.roles)),
         )
         variables = {"PYTHONPATH": self._variables.get("PYTHONPATH", ""), REQUEST_VARIABLE: json.dumps(request._asdict())}
-        if spec.postgres is not None:  # Barman starts for each WAL segment, and its user may be unable to cache bytecode.
+        if managed.has_environment:  # Its programs start often, and its user may be unable to cache bytecode.
             variables["UV_COMPILE_BYTECODE"] = "1"
         launch = replace(
             launch,
@@ -70,10 +68,9 @@ class CodeStep:
         from loggos.fleet.code.environments import LOCK_CHARS, Environments
 
         needed = {revision.spec.code.lock[:LOCK_CHARS] for revision in self._machine.revisions if revision.spec.code} - {""}
-        if any(revision.spec.postgres for revision in self._machine.revisions):
-            from loggos.fleet.postgres.environment import LOCK_PREFIXES
-
-            needed.update(LOCK_PREFIXES)
+        for managed in MANAGED:
+            if managed.has_environment and any(managed.describes(revision.spec) for revision in self._machine.revisions):
+                needed.update(managed.environment_part().LOCK_PREFIXES)
         environment = Environments(self._environments).path(lock)
         folders = launch.environment.get("PATH", os.defpath).split(os.pathsep)
         if spec.application:  # Otherwise a program that its requirements lack would be the node's, with the node's packages.

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from loggos.fleet.managed.views import PAGE, DatabaseList
 from loggos.fleet.volumes.views import VolumeListing
-from loggos.operations.databases.views import PAGE, DatabaseList
 from loggos.ui.area import View
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.request import Request

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, workload_name
+from loggos.fleet.uses import REFERENCE
 from loggos.fleet.workloads import WorkloadSpec
 
 POSTGRES_PORT: Final = 5432
 _SECRET_KEYS: Final = {"URL": "uri", "USER": "username", "PASSWORD": "password", "NAME": "dbname"}
 
 
-def cluster(spec: WorkloadSpec) -> Manifest:
+def manifests(spec: WorkloadSpec) -> list[Manifest]:
     """Return the Cluster of a database."""
     assert spec.postgres is not None
     memory = f"{spec.resources.memory_mib}Mi"
@@ -29,12 +31,12 @@ def cluster(spec: WorkloadSpec) -> Manifest:
         },
         "bootstrap": {"initdb": {"postInitApplicationSQL": extensions}},
     }
-    return {"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}
+    return [{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}]
 
 
-def primary_host(spec: WorkloadSpec) -> str:
-    """Return the name of the Service that follows a Cluster's primary."""
-    return f"{workload_name(spec)}-rw"
+def address(spec: WorkloadSpec) -> tuple[str, int]:
+    """Return the name and the port of the Service that follows a Cluster's primary."""
+    return f"{workload_name(spec)}-rw", POSTGRES_PORT
 
 
 def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
@@ -42,3 +44,16 @@ def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[
     keys = {f"{prefix}_{part}": key for part, key in _SECRET_KEYS.items()} | ({"DATABASE_URL": "uri"} if is_only else {})
     secret = f"{workload_name(spec)}-app"
     return [{"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key}}} for name, key in keys.items()]
+
+
+def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield what behaves differently under the operator."""
+    yield "", "it becomes a Cluster of CloudNativePG: install that operator, and set the version, placement and backups there"
+    yield "", f"it starts empty: before the other objects are applied, load the output of `loggos db dump {spec.name}` as app"
+
+
+def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield what a workload that uses the database lacks there."""
+    name = f"{prefix}_CA_FILE"
+    if any(name in REFERENCE.findall(value) for _, value in client.environment):
+        yield "env", f"{name} is not set: mount ca.crt from the Secret that CloudNativePG names CLUSTER-ca, and use its path"

@@ -5,22 +5,25 @@ A node's control process has both, so this contacts no instance, and one that ha
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
+from loggos.base.sizes import format_size
+from loggos.fleet.managed.interface import Trouble, Znodes
+from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, InstanceView
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus
 from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
 from loggos.fleet.table_rows import RolloutState, TaskState, Workload
 from loggos.fleet.volume_rules import why_waiting
-from loggos.operations.databases.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, InstanceView
 
 if TYPE_CHECKING:
-    from loggos.coordination.tree import Tree
     from loggos.fleet.tables import FleetTables
 
+LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
 T = TypeVar("T")
 
 
@@ -42,12 +45,12 @@ class _Settings(msgspec.Struct, frozen=True):
     synchronous_mode_strict: bool = False
 
 
-def _data(tree: Tree, path: str) -> bytes:
+def _data(tree: Znodes, path: str) -> bytes:
     znode = tree.nodes.get(path.encode())
     return bytes(znode.data or b"") if znode else b""
 
 
-def _decoded(tree: Tree, path: str, kind: type[T]) -> T:
+def _decoded(tree: Znodes, path: str, kind: type[T]) -> T:
     with suppress(msgspec.MsgspecError, UnicodeError):
         return msgspec.json.decode(_data(tree, path), type=kind)
     return kind()
@@ -56,7 +59,7 @@ def _decoded(tree: Tree, path: str, kind: type[T]) -> T:
 class _Scope:
     """The znodes of a database's latest Patroni scope."""
 
-    def __init__(self, tree: Tree, name: str) -> None:
+    def __init__(self, tree: Znodes, name: str) -> None:
         namespace = tree.nodes.get(namespace_of(name).encode())
         children = (path.rpartition(b"/")[2] for path in (namespace and namespace.children) or ())
         scopes = [int(each) for each in children if each.isdigit()]
@@ -72,13 +75,13 @@ class _Scope:
         return _decoded(self._tree, f"{self._path}/members/{name}", _Member)
 
 
-def database_view(fleet: FleetTables, tree: Tree, workload: Workload) -> DatabaseView:
+def view(fleet: FleetTables, tree: Znodes, workload: Workload) -> DatabaseView:
     """Return the status of a workload that is a database."""
     name = workload.name
     scope = _Scope(tree, name)
     replicas = {task.number for task in fleet.open_tasks_of(name)} | set(range(0 if workload.is_stopped else workload.replicas))
     specs = (fleet.spec_of(each) for each in fleet.workloads if not each.is_stopped)
-    view = DatabaseView(
+    found = DatabaseView(
         name=name,
         state="",
         instances=tuple(_instance(fleet, scope, name, replica) for replica in sorted(replicas)),
@@ -87,8 +90,8 @@ def database_view(fleet: FleetTables, tree: Tree, workload: Workload) -> Databas
         waiting=tuple(why_waiting(fleet, workload)),
         warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
     )
-    state = _state(view, workload, scope)
-    return replace(view, state=state, failover_obstacle=_failover_obstacle(view, scope) if state == "down" else "")
+    state = _state(found, workload, scope)
+    return replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
 
 
 def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
@@ -132,3 +135,31 @@ def _state(view: DatabaseView, workload: Workload, scope: _Scope) -> str:
     if scope.is_strict and not any(each.role == SYNC_STANDBY and each.state == STREAMING for each in view.instances):
         return "read-only"
     return "ready" if view.working >= workload.replicas else "degraded"
+
+
+def troubles(view: DatabaseView) -> Iterator[Trouble]:
+    """Yield a database's problems, apart from those that any service can have."""
+    name = view.name
+    remedy = f"See `loggos db show {name}` and `loggos fleet logs {name}`"
+    states = ", ".join(f"replica {each.replica} is {each.state}" for each in view.instances)
+    if view.state == "down":
+        advice = view.failover_obstacle or remedy
+        yield Trouble("database_no_primary", f"Database {name} has no primary", states.capitalize(), advice, is_outage=True)
+    elif view.state == "read-only":
+        cause = f"Each commit waits for a synchronous standby, and there is none: {states}"
+        yield Trouble("database_read_only", f"Database {name} cannot commit", cause, remedy, is_outage=True)
+    elif view.primary and (behind := ", ".join(_lags(view))):
+        yield Trouble("database_lag", f"A standby of database {name} is behind", f"Its {behind}", remedy)
+    if view.warnings and view.state != "stopped":
+        yield Trouble("database_extension_missing", f"Database {name} runs without an extension", " ".join(view.warnings), remedy)
+    if view.archive.failure and view.state != "stopped":
+        remedy = f"WAL that is not archived fills the volume, and cannot be restored. {remedy}"
+        yield Trouble("database_archive_failing", f"The archive of database {name} is failing", view.archive.failure, remedy)
+
+
+def _lags(view: DatabaseView) -> Iterator[str]:
+    for each in view.instances:
+        if each.lag_bytes is not None and each.lag_bytes > LAG_BYTES_MAX:
+            yield f"replica {each.replica} has yet to replay {format_size(each.lag_bytes)} of WAL"
+        elif each.role not in ("", PRIMARY) and each.state != STREAMING:
+            yield f"replica {each.replica} is {each.state}"

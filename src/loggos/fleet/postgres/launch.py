@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,11 +18,10 @@ from loggos.fleet.runner.settings import LOOPBACK
 from loggos.fleet.table_rows import VolumeState
 from loggos.fleet.uses import variable_prefix
 from loggos.node.api import ApiError
-from loggos.operations.databases.znodes import data_version
 from loggos.security.sealing import NONCE_BYTES, seal, unseal
 
 if TYPE_CHECKING:
-    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.managed.interface import Host
     from loggos.fleet.postgres.credentials import Credentials
     from loggos.fleet.postgres.server import Server
     from loggos.fleet.runner.interface import Launch
@@ -31,13 +29,16 @@ if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
 
 
-class DatabaseStep:
-    """Runs after the step that sets addresses. `keys()` returns the node's sealing keys, and `directory` is for its files."""
+async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
+    """Return the launch of an instance or of a client. Raises LaunchError."""
+    return await DatabaseStep(host)(task, spec, launch)
 
-    def __init__(self, agent: Agent, keys: Callable[[], Sequence[bytes]], directory: Path) -> None:
-        self._agent = agent
-        self._keys = keys
-        self._directory = directory
+
+class DatabaseStep:
+    """An agent's access to the databases. It has no state of its own."""
+
+    def __init__(self, host: Host) -> None:
+        self._agent, self._keys, self._directory, self._read_znode = host
 
     async def __call__(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Return the completed launch. Raises LaunchError."""
@@ -59,7 +60,7 @@ class DatabaseStep:
         A later pg_dump writes statements that the database rejects, and an earlier one refuses to run.
         """
         try:
-            return await data_version(self._agent, name)
+            return int(await self._read_znode(f"{names.namespace_of(name)}/{names.VERSION_ZNODE}") or 0)
         except ApiError as error:
             raise LaunchError(f"the major version of {name} is unknown: {error}", is_passing=True) from None
 

@@ -30,7 +30,7 @@ _DAY_MS: Final = 86_400_000
 _DEFAULTS: Final = {"memory": "512MiB", "start_timeout": "12h", "stop_timeout": "2m"}
 
 
-def read_postgres(name: str, section: Section) -> WorkloadSpec:
+def expand(name: str, section: Section) -> WorkloadSpec:
     """Return the specification of the database with this full name."""
     section.check_keys(POSTGRES_KEYS)
     spec = read_shared(name, Kind.SERVICE, dataclasses.replace(section, values={**_DEFAULTS, **section.values}, defaults=None))

@@ -1,0 +1,28 @@
+"""The list of managed services. No other module outside a service's package names it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.managed.interface import Managed
+from loggos.fleet.postgres.service import POSTGRES
+
+if TYPE_CHECKING:
+    from loggos.fleet.workloads import WorkloadSpec
+
+DATABASES: Final[tuple[Managed, ...]] = (POSTGRES,)
+MANAGED: Final = DATABASES
+UNMANAGED: Final = Managed()
+
+
+def managed_of(spec: WorkloadSpec) -> Managed:
+    """Return the traits of a workload's kind, which are UNMANAGED for a user's own."""
+    for each in MANAGED:
+        if each.describes(spec):
+            return each
+    return UNMANAGED
+
+
+def is_database(spec: WorkloadSpec) -> bool:
+    """Return whether a workload is a managed service that keeps an application's data."""
+    return managed_of(spec).is_database

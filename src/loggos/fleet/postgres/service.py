@@ -1,0 +1,58 @@
+"""PostgreSQL as a managed service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.managed.interface import Managed
+from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
+from loggos.fleet.postgres.rules import version_change_problem
+
+if TYPE_CHECKING:
+    from loggos.fleet.workloads import WorkloadSpec
+
+
+class _Postgres(Managed):
+    table = "postgres"
+    noun = "database"
+    is_database = True
+    account_suffix = ".pg"
+    is_synchronous = True
+    uses_many_cores = True
+    cache_share = 0.25  # shared_buffers
+    memory_caveat = "A database uses the rest of its memory for its buffers and the page cache."
+    slow_starts = "a restore, a clone or a replay of WAL"
+    flush_route = "db.flush"
+    has_environment = True
+
+    def describes(self, spec: WorkloadSpec) -> bool:
+        return spec.postgres is not None
+
+    def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
+        if present.postgres is None or wanted.postgres is None:
+            return None
+        problem = version_change_problem(present.postgres.version, wanted.postgres.version)
+        return ("version", problem) if problem else None
+
+    def warnings(self, spec: WorkloadSpec) -> Iterator[str]:
+        if spec.count == 2:
+            yield f"{spec.name} has 2 replicas, so it stops writing whenever one fails or restarts: use 1 or 3"
+
+    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+        return login_variables(prefix, "", "", "", is_only=is_only)
+
+    def archive(self, name: str) -> str:
+        return archive_bucket(name)
+
+    def source(self, spec: WorkloadSpec) -> str:
+        return spec.postgres.restore_from if spec.postgres else ""
+
+    def znodes(self, name: str) -> str:
+        return namespace_of(name)
+
+    def growing_share(self, spec: WorkloadSpec) -> float:
+        return 0.0 if spec.postgres and "shared_buffers" in dict(spec.postgres.settings) else self.cache_share
+
+
+POSTGRES: Final = _Postgres()
