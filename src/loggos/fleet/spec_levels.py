@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.workloads import Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
@@ -40,6 +41,8 @@ _KEYS: Final = {
 
 def needed_level(spec: WorkloadSpec) -> tuple[int, str]:
     """Return the feature level that a specification needs and the fleet file's key that is the reason, or 0 and ""."""
+    if (own := managed_of(spec).needed_level(spec))[0]:
+        return own
     if spec.objective is not None:
         return CAPACITY_LEVEL, "objective"
     if spec.autoscale is not None and spec.autoscale.signal is Signal.OBJECTIVE:

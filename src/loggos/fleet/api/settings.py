@@ -10,6 +10,7 @@ from msgspec.structs import asdict
 
 from loggos.fleet.api.views import Difference
 from loggos.fleet.fleet_file.values import SHELL
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.objectives.goal import goal_of
 from loggos.fleet.workloads import Kind, Signal, VolumeSpec, WorkloadSpec
 
@@ -48,11 +49,7 @@ def settings_of(spec: WorkloadSpec, next_run: str = "") -> Iterator[tuple[str, s
         yield "HTTPS", f"port {tls.https_port}, and HTTP on {tls.http_port}{' with a redirect' * tls.redirects}"
         yield "certificates", ", ".join(f"{certificate} with {key}" for certificate, key in tls.certificates)
         yield "ACME", ", ".join(filter(None, (tls.acme.directory, tls.acme.email, tls.acme.ca))) if tls.acme else ""
-    if (postgres := spec.postgres) is not None:
-        yield "PostgreSQL", str(postgres.version or "")
-        yield "settings", ", ".join(f"{name} = {value}" for name, value in postgres.settings)
-        yield "extensions", ", ".join(postgres.extensions)
-        yield "retention", f"{postgres.retention_days} d"
+    yield from managed_of(spec).settings(spec)
     yield "ready", spec.ready
     yield "live", spec.live
     yield "primary", spec.primary

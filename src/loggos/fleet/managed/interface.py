@@ -123,6 +123,14 @@ class Managed:
         """Return whether a workload is of this kind."""
         return False
 
+    def settings(self, spec: WorkloadSpec) -> Iterable[tuple[str, str]]:
+        """Return the labels and values of its own keys, for `fleet show` and for differences. An empty value is left out."""
+        return ()
+
+    def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
+        """Return the feature level above 6 that its own keys need and the key that is the reason, or 0 and ""."""
+        return 0, ""
+
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
         """Return the key and the reason if the data of a stable revision cannot run under the `wanted` one."""
         return None

@@ -29,6 +29,13 @@ class _Postgres(Managed):
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.postgres is not None
 
+    def settings(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+        assert spec.postgres is not None
+        yield "PostgreSQL", str(spec.postgres.version or "")
+        yield "settings", ", ".join(f"{name} = {value}" for name, value in spec.postgres.settings)
+        yield "extensions", ", ".join(spec.postgres.extensions)
+        yield "retention", f"{spec.postgres.retention_days} d"
+
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
         if present.postgres is None or wanted.postgres is None:
             return None
