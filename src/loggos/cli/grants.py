@@ -26,8 +26,8 @@ Operations = Annotated[
     Option(
         "--op",
         metavar="NAME",
-        help="read, write, create, delete, alter, describe, or another of Kafka's. For fleet: view, logs, submit, exec "
-        "[default: all but exec]",
+        help="read, write, create, delete, alter, describe, or another of Kafka's. For fleet: view, logs, submit, exec, "
+        "superuser [default: all but exec and superuser]",
     ),
 ]
 Exact = Annotated[bool, Option("--exact", help="Match only this name, not those that begin with it")]

@@ -47,6 +47,7 @@ _SHORTHANDS: Final[dict[str, dict[ResourceType, tuple[Operation, ...]]]] = {
     },
     "view": {ResourceType.FLEET: (Operation.DESCRIBE,)},
     "exec": {ResourceType.FLEET: (Operation.EXEC,)},
+    "superuser": {ResourceType.FLEET: (Operation.SUPERUSER,)},
     "logs": {ResourceType.FLEET: _READ},
     "submit": {ResourceType.FLEET: (Operation.WRITE,)},
 }

@@ -43,6 +43,8 @@ def needed_level(spec: WorkloadSpec) -> tuple[int, str]:
     """Return the feature level that a specification needs and the fleet file's key that is the reason, or 0 and ""."""
     if (own := managed_of(spec).needed_level(spec))[0]:
         return own
+    if any(volume.backup_paths for volume in spec.volumes):
+        return CAPACITY_LEVEL, "volumes"
     if spec.objective is not None:
         return CAPACITY_LEVEL, "objective"
     if spec.autoscale is not None and spec.autoscale.signal is Signal.OBJECTIVE:

@@ -138,6 +138,8 @@ class Session(Record, frozen=True):
     workload: str  # whose environment and identity it has
     window: tuple[int, ...] = ()  # the rows and columns of its terminal, if it has one
     term: str = ""  # $TERM
+    role: str = ""  # on a database: the declared role with which it signs in, in place of the application's
+    is_admin: bool = False  # on a database: it signs in as the superuser
 
 
 class Acme(Record, frozen=True):
@@ -177,6 +179,7 @@ class VolumeSpec(Record, frozen=True):
     path: str = ""  # at which a container has it
     is_backed_up: bool = False
     backup_command: tuple[str, ...] = ()  # makes it consistent before it is copied
+    backup_paths: tuple[str, ...] = ()  # all that is copied, relative to the volume; empty for everything
 
     @property
     def variable(self) -> str:

@@ -17,6 +17,7 @@ ADMIN_ROLE: Final = "admin"  # its members may do everything, whatever their gra
 WILDCARD: Final = "*"  # as a literal resource name, a user name or a host, it matches all
 BACKUP_GRANT_LEVEL: Final = 6  # the feature level from which a grant may have the type BACKUP
 EXEC_GRANT_LEVEL: Final = 6  # the same for the operation EXEC
+SUPERUSER_GRANT_LEVEL: Final = 7
 CLUSTER_NAME: Final = "kafka-cluster"  # the only resource of the type CLUSTER
 
 
@@ -53,8 +54,10 @@ class Operation(IntEnum):
     DESCRIBE_TOKENS = 14
     TWO_PHASE_COMMIT = 15
     EXEC = 100  # not Kafka's: `loggos fleet exec`. Allowing ALL does not include it, as that grant is older
+    SUPERUSER = 101  # not Kafka's, and not included in ALL either: `loggos db psql --admin`
 
 
+EXPLICIT_OPERATIONS: Final = (Operation.EXEC, Operation.SUPERUSER)  # only a grant that names one allows it
 PATH_TYPES: Final = (ResourceType.ZNODE, ResourceType.FILE)
 _IMPLIED_BY: Final = {
     Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.EXEC),
@@ -98,7 +101,7 @@ class Grant(Record, frozen=True, order=True):
         As in Kafka, an entry that allows an operation also covers those that it implies, as READ implies DESCRIBE. One that
         denies does not.
         """
-        if operation is Operation.EXEC and self.operation is Operation.ALL:
+        if operation in EXPLICIT_OPERATIONS and self.operation is Operation.ALL:
             return self.is_deny
         if self.operation in (operation, Operation.ALL):
             return True

@@ -42,6 +42,8 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
         require(access, call, FleetRight.SUBMIT, used)
     if source := managed_of(spec).source(spec):  # the copy reveals all of its data
         require(access, call, FleetRight.SUBMIT, source)
+    if managed_of(spec).exposes_superuser(spec):
+        require(access, call, FleetRight.SUPERUSER, spec.name)
     principal = call.principal
     lacking = [] if principal.is_unrestricted else [role for role in spec.roles if role not in principal.roles]
     if lacking:

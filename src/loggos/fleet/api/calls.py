@@ -34,6 +34,7 @@ class FleetRight(Enum):
     LOGS = "a user who may read the fleet's logs"
     SUBMIT = "a user who may submit to the fleet"
     EXEC = "a user who may run commands in the fleet's workloads"
+    SUPERUSER = "a user who may be a database's superuser"  # no route has it; handlers require it in addition
 
 
 FleetRoute = Route[FleetRight, Call]
@@ -43,12 +44,14 @@ OPERATIONS: Final = {
     FleetRight.LOGS: Operation.READ,
     FleetRight.SUBMIT: Operation.WRITE,
     FleetRight.EXEC: Operation.EXEC,
+    FleetRight.SUPERUSER: Operation.SUPERUSER,
 }
 _VERBS: Final = {
     FleetRight.VIEW: "view",
     FleetRight.LOGS: "read the logs of",
     FleetRight.SUBMIT: "submit or change",
     FleetRight.EXEC: "run commands in",
+    FleetRight.SUPERUSER: "be the superuser of",
 }
 _QUOTED_CHARS_MAX: Final = 80
 

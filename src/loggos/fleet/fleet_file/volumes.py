@@ -9,7 +9,7 @@ from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.validation import volume_problems
 from loggos.fleet.workloads import VolumeSpec
 
-VOLUME_KEYS: Final = ("size", "path", "backup")
+VOLUME_KEYS: Final = ("size", "path", "backup", "backup_paths")
 
 
 def read_volumes(section: Section) -> tuple[VolumeSpec, ...]:
@@ -39,4 +39,5 @@ def _read_volume(name: str, section: Section) -> VolumeSpec:
         path=section.get("path", values.parse_text, ""),
         is_backed_up=backup is not False,
         backup_command=() if isinstance(backup, bool) else section.get("backup", values.parse_command, ()),
+        backup_paths=section.each("backup_paths", values.parse_text),
     )

@@ -52,6 +52,8 @@ class WorkloadHandlers(RevisionSteps):
         for queue in command.queues:
             self.queues.put(queue)
         for spec in specs:
+            if spec.session is not None and spec.session.is_admin and spec.name not in self.workloads:
+                self._record(spec.session.workload, stamps, f"ran {spec.command[0]} as the superuser", command.user)
             self._apply_spec(spec, command.user, index, stamps)
         return int(index)
 

@@ -118,6 +118,7 @@ class Managed:
     slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
     flush_route = ""  # the call that brings its archive up to date before a backup
     has_environment = False
+    has_superuser = False  # as which a session can sign in
 
     def describes(self, spec: WorkloadSpec) -> bool:
         """Return whether a workload is of this kind."""
@@ -142,6 +143,14 @@ class Managed:
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         """Return the names of the variables that a workload gets for using it, apart from its address."""
         return ()
+
+    def login_roles(self, spec: WorkloadSpec) -> Sequence[str]:
+        """Return the declared roles with which a session can sign in."""
+        return ()
+
+    def exposes_superuser(self, spec: WorkloadSpec) -> bool:
+        """Return whether its instances, which know the superuser's password, would run a program of the submitter's choice."""
+        return False
 
     def archive(self, name: str) -> str:
         """Return the bucket from which it recovers by itself, or "" if backups treat its volumes like any other."""

@@ -25,6 +25,7 @@ class _Postgres(Managed):
     slow_starts = "a restore, a clone or a replay of WAL"
     flush_route = "db.flush"
     has_environment = True
+    has_superuser = True
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.postgres is not None
@@ -48,6 +49,12 @@ class _Postgres(Managed):
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         return login_variables(prefix, "", "", "", is_only=is_only)
+
+    def exposes_superuser(self, spec: WorkloadSpec) -> bool:
+        settings = spec.postgres.settings if spec.postgres else ()
+        has_hook = any(name.lower().endswith("_command") for name, _ in settings)
+        is_furnished = spec.code or spec.image or spec.build or spec.environment or spec.secrets or spec.inherits_secrets
+        return bool(has_hook or is_furnished) or spec.command != ("python", "-m", "loggos.fleet.postgres.launcher")
 
     def archive(self, name: str) -> str:
         return archive_bucket(name)

@@ -131,7 +131,11 @@ class AddGrant(Action, frozen=True):
         str, Input("Prefix", "a path, the start of a name, an application, or `*`. Leave it empty for jobs and cluster")
     ] = ""
     operations: Annotated[
-        str, Input("Operations", "such as `read, write`; for the fleet `view, logs, submit, exec`. Empty for all but `exec`")
+        str,
+        Input(
+            "Operations",
+            "such as `read, write`; for the fleet `view, logs, submit, exec, superuser`. Empty for all but the last two",
+        ),
     ] = ""
     exact: Annotated[bool, Input("Match only this name")] = False
     deny: Annotated[bool, Input("Deny, whatever other grants allow")] = False
