@@ -76,8 +76,8 @@ class EnvironmentPart(Protocol):
 class StatusPart(Protocol):
     """The module `status`."""
 
-    def view(self, fleet: FleetTables, tree: Znodes, workload: Workload) -> DatabaseView:
-        """Return what the replicated state says about it. This must not block."""
+    def view(self, fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
+        """Return what the replicated state says about it at the time `wall_ms`. This must not block."""
 
     def troubles(self, view: DatabaseView) -> Iterator[Trouble]:
         """Yield its problems, apart from those that any service can have."""

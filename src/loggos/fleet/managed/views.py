@@ -26,8 +26,37 @@ class InstanceView(msgspec.Struct, frozen=True):
     lag_bytes: int | None = None  # the primary's WAL that a standby has not replayed
 
 
+class Activity(msgspec.Struct, frozen=True):
+    """What a primary has measured. The fields are metrics of the history, and None if they are not known."""
+
+    data_bytes: int | None = None
+    connections: int | None = None
+    connections_max: int | None = None
+    commits_per_s: float | None = None
+    slowest_s: float | None = None  # the highest mean time of a statement since the previous measurement
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """A problem that a database's own checks have found. `kind` is one of docs/reference/problems.md."""
+
+    kind: str
+    what: str
+    cause: str
+    remedy: str
+
+
+class Statement(msgspec.Struct, frozen=True):
+    """A row of the result of "db.statements". `text` has no constants and no comments."""
+
+    text: str
+    calls: int
+    total_s: float
+    mean_s: float
+    max_s: float
+
+
 class DatabaseView(msgspec.Struct, frozen=True):
-    """A database. `state` is "ready", "degraded", "read-only", "down", "starting" or "stopped"."""
+    """A database. docs/reference/database-health.md lists the values of `state`."""
 
     name: str
     state: str
@@ -37,6 +66,10 @@ class DatabaseView(msgspec.Struct, frozen=True):
     waiting: tuple[str, ...] = ()  # a sentence for each replica that waits for its volume
     failover_obstacle: str = ""  # why no running standby is promoted, and what to do
     warnings: tuple[str, ...] = ()  # a sentence for each extension or library that it runs without
+    wrote_ms: int = 0  # the Unix time of the last test commit, or 0 if there was none
+    unchecked: str = ""  # why it gets no test commits, if that is no problem
+    activity: Activity | None = None
+    problems: tuple[Finding, ...] = ()
 
     @property
     def primary(self) -> InstanceView | None:
@@ -46,7 +79,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
     @property
     def is_writable(self) -> bool:
         """Whether it can commit."""
-        return self.state in ("ready", "degraded")
+        return self.state in ("ready", "degraded", "damaged")
 
     @property
     def working(self) -> int:

@@ -75,7 +75,7 @@ class _Scope:
         return _decoded(self._tree, f"{self._path}/members/{name}", _Member)
 
 
-def view(fleet: FleetTables, tree: Znodes, workload: Workload) -> DatabaseView:
+def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0) -> DatabaseView:
     """Return the status of a workload that is a database."""
     name = workload.name
     scope = _Scope(tree, name)

@@ -14,7 +14,7 @@ from loggos.base.ids import NodeId
 from loggos.files.context import paced, resolve_future
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.managed.views import DatabaseList
+from loggos.fleet.managed.views import DatabaseList, DatabaseView
 from loggos.node.membership.nodes import current_nodes
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
@@ -34,6 +34,7 @@ from loggos.operations.settings import SettingsStateMachine
 from loggos.streams.state_machine import StreamsMachine
 
 if TYPE_CHECKING:
+    from loggos.fleet.table_rows import Workload
     from loggos.operations.runtime.running_node import RunningNode
 
 logger = logging.getLogger("loggos.app.problem_checks")
@@ -97,11 +98,16 @@ class ProblemChecks:
         fleet = self._fleet
         views = []
         for workload in sorted(fleet.workloads, key=lambda each: each.name):
-            managed = managed_of(fleet.spec_of(workload))
-            if managed.is_database and may_view(workload.name):
-                view = managed.status_part().view(fleet, self._node.machine.tree, workload)
+            if may_view(workload.name) and (view := self._database(workload)):
                 views.append(replace(view, used_by=tuple(filter(may_view, view.used_by))))
         return DatabaseList(tuple(views), is_current)
+
+    def _database(self, workload: Workload) -> DatabaseView | None:
+        """Return the verdict on a database that all commands, pages, metrics and alerts show, or None for another workload."""
+        managed = managed_of(self._fleet.spec_of(workload))
+        if not managed.is_database:
+            return None
+        return managed.status_part().view(self._fleet, self._node.machine.tree, workload, self._clock.wall_ms())
 
     def own_report(self) -> NodeReport:
         """Return what only this node knows."""
@@ -219,9 +225,8 @@ class ProblemChecks:
                 found += workloads.workload_problems(rows, self._clock.wall_ms())
                 found += risks.of_service(rows)
                 found += databases.waiting_problems(fleet, workload)
-                managed = managed_of(rows.spec)
-                database = managed.status_part().view(fleet, self._node.machine.tree, workload) if managed.is_database else None
-                found += databases.database_problems(database, managed) if database else ()
+                database = self._database(workload)
+                found += databases.database_problems(database, managed_of(rows.spec)) if database else ()
                 self._samples += [] if rows.spec.is_temporary else [workloads.sample_of(rows)._replace(database=database)]
         return with_release_problems(fleet, found)
 
