@@ -138,7 +138,6 @@ class Session(Record, frozen=True):
     workload: str  # whose environment and identity it has
     window: tuple[int, ...] = ()  # the rows and columns of its terminal, if it has one
     term: str = ""  # $TERM
-    role: str = ""  # on a database: the declared role with which it signs in, in place of the application's
     is_admin: bool = False  # on a database: it signs in as the superuser
 
 

@@ -14,7 +14,16 @@ from loggos.node.api import ApiError, Arguments, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.proposals import OutcomeUnknownError
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
-from loggos.security.grants import BACKUP_GRANT_LEVEL, EXEC_GRANT_LEVEL, WILDCARD, Grant, Operation, ResourceType, stored_host
+from loggos.security.grants import (
+    BACKUP_GRANT_LEVEL,
+    EXEC_GRANT_LEVEL,
+    SUPERUSER_GRANT_LEVEL,
+    WILDCARD,
+    Grant,
+    Operation,
+    ResourceType,
+    stored_host,
+)
 from loggos.security.state_machine import AddUser, ChangeGrants, RemoveUser, RetireSecrets, RotateSecret, SetRoles
 
 NOT_SECURED: Final = "this node is not secured: add a [security] section to its configuration"
@@ -137,6 +146,8 @@ async def change_grants(call: AdminCall, arguments: GrantChange) -> dict[str, in
         raise level_not_active_error("a grant for backup", BACKUP_GRANT_LEVEL, level)
     if level < EXEC_GRANT_LEVEL and any(each.operation is Operation.EXEC for each in (*command.add, *command.remove)):
         raise level_not_active_error("a grant for exec", EXEC_GRANT_LEVEL, level)
+    if level < SUPERUSER_GRANT_LEVEL and any(each.operation is Operation.SUPERUSER for each in (*command.add, *command.remove)):
+        raise level_not_active_error("a grant for superuser", SUPERUSER_GRANT_LEVEL, level)
     details = {"add": "; ".join(map(str, command.add)), "remove": "; ".join(map(str, command.remove))}
     return {"changed": await change_and_audit(call, command, "change grants", **details)}
 

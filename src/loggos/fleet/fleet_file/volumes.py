@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import PurePosixPath
 from typing import Final
 
+from loggos.base.errors import InputError
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.validation import volume_problems
@@ -33,11 +35,20 @@ def read_volumes(section: Section) -> tuple[VolumeSpec, ...]:
 def _read_volume(name: str, section: Section) -> VolumeSpec:
     section.check_keys(VOLUME_KEYS)
     backup = section.values.get("backup", False)
+    if backup is False and "backup_paths" in section:
+        raise section.error("backup_paths", "the volume is not backed up: set backup to the command that writes these paths")
     return VolumeSpec(
         name,
         size_mib=section.get("size", values.parse_disk, 0),
         path=section.get("path", values.parse_text, ""),
         is_backed_up=backup is not False,
         backup_command=() if isinstance(backup, bool) else section.get("backup", values.parse_command, ()),
-        backup_paths=section.each("backup_paths", values.parse_text),
+        backup_paths=section.each("backup_paths", _parse_path),
     )
+
+
+def _parse_path(value: object) -> str:
+    path = PurePosixPath(values.parse_text(value))
+    if path.is_absolute() or ".." in path.parts or not path.parts:
+        raise InputError(f'{values.shown(value)} is not a path within the volume, such as "dump.rdb"')
+    return str(path)

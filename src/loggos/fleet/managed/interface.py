@@ -144,10 +144,6 @@ class Managed:
         """Return the names of the variables that a workload gets for using it, apart from its address."""
         return ()
 
-    def login_roles(self, spec: WorkloadSpec) -> Sequence[str]:
-        """Return the declared roles with which a session can sign in."""
-        return ()
-
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
         """Return whether its instances, which know the superuser's password, would run a program of the submitter's choice."""
         return False

@@ -1,9 +1,12 @@
 """Packs a volume into a gzipped tar file, or unpacks one into an empty volume. The runner starts it as the volume's user.
 
-    python -m loggos.fleet.volumes.archive pack|unpack ARCHIVE DIRECTORY
+    python -m loggos.fleet.volumes.archive pack|unpack ARCHIVE DIRECTORY [PATH ...]
 
-The volume's task keeps running. A file that grows is copied as far as it reached when it was opened. If a file is deleted,
-replaced or shortened meanwhile, as when Redis rewrites its log, the files may not fit together, and the copy starts over.
+The volume's task keeps running, so a copy counts only if it has the files as they were at one moment. No file may appear, vanish
+or change during the read. Each is read a second time, because times do not show every write, such as one through mmap.
+
+A file may grow, like a log, since the copy then has its earlier state. If several grow, two equal scans must show that their
+sizes belong to one moment.
 """
 
 from __future__ import annotations
@@ -14,22 +17,38 @@ import shutil
 import stat
 import sys
 import tarfile
+import time
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import IO, Final, cast
+from typing import IO, Final, NamedTuple, cast
 
 from loggos.fleet.code.archive import DISK_RESERVE_BYTES
 
-ATTEMPTS: Final = 3  # the last one is kept, or a volume whose files come and go all the time would have no copy
+ATTEMPTS: Final = 3
+PAUSE_S: Final = 0.1  # before the second attempt, and twice that before the third
 CHUNK_BYTES: Final = 1 << 20
+
+Entries = Callable[[Path], Iterator[Path]]
+
+
+class _State(NamedTuple):
+    inode: int
+    mode: int
+    size: int
+    mtime_ns: int
+
+    def extends(self, earlier: _State) -> bool:
+        return stat.S_ISREG(self.mode) and (self.inode, self.mode) == (earlier.inode, earlier.mode) and self.size > earlier.size
 
 
 def _entries(top: Path) -> Iterator[Path]:
     """Yield `top` and everything below it, parents first."""
 
     def fail(error: OSError) -> None:
-        if not isinstance(error, FileNotFoundError):
+        if not isinstance(error, FileNotFoundError | NotADirectoryError):
             raise error
 
     yield top
@@ -43,54 +62,103 @@ def _check_space(target: IO[bytes]) -> None:
         raise ValueError("the node's disk is too full for the copy: free some space")
 
 
-def _write_entry(output: IO[bytes], top: Path, path: Path) -> os.stat_result:
-    """Write a file, directory or link, and return the status that it had. Raises FileNotFoundError before it writes anything."""
+def _selected(top: Path, paths: Sequence[str], entries: Entries) -> Iterator[Path]:
+    """Yield the named paths, with the directories above them and everything below them."""
+    for name in paths or ["."]:
+        path = top / name
+        if not path.exists() or not path.is_relative_to(top) or path.resolve() != top.resolve() / name:
+            raise ValueError(f"{name!r} of backup_paths is not a file or directory in the volume: have the command write it")
+        yield from (top / parent for parent in reversed(Path(name).parents))
+        yield from entries(path)
+
+
+def _scan(top: Path, paths: Sequence[str], entries: Entries) -> dict[str, _State]:
+    """Return the state of each file, directory and link by its name, parents first."""
+    states = {}
+    for path in _selected(top, paths, entries):
+        with suppress(FileNotFoundError):
+            status = path.lstat()
+            name = str(path.relative_to(top))
+            if stat.S_ISDIR(status.st_mode):  # its time also changes with files that are not copied
+                states[name] = _State(status.st_ino, status.st_mode, 0, 0)
+            elif stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+                states[name] = _State(status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns)
+    return states
+
+
+def _chunks(path: Path, size: int) -> Iterator[bytes]:
+    with path.open("rb") as file:
+        for offset in range(0, size, CHUNK_BYTES):
+            yield file.read(min(CHUNK_BYTES, size - offset))
+
+
+def _write_entry(output: IO[bytes], top: Path, name: str, state: _State) -> int:
+    """Write a file, directory or link, and return the checksum of its content. Raises FileNotFoundError."""
+    path = top / name
     status = path.lstat()
-    entry = tarfile.TarInfo(str(path.relative_to(top)))
+    entry = tarfile.TarInfo(name)
     entry.mode = stat.S_IMODE(status.st_mode)
     entry.mtime = int(status.st_mtime)
     if os.geteuid() == 0:  # only a container has several users
         entry.uid = status.st_uid
         entry.gid = status.st_gid
-    if stat.S_ISREG(status.st_mode):
-        with path.open("rb") as file:
-            entry.size = os.fstat(file.fileno()).st_size
-            output.write(entry.tobuf())
-            for offset in range(0, entry.size, CHUNK_BYTES):
-                _check_space(output)
-                size = min(CHUNK_BYTES, entry.size - offset)
-                output.write(file.read(size).ljust(size, b"\0"))  # the header has promised this size
-            output.write(bytes(-entry.size % tarfile.BLOCKSIZE))
-    elif stat.S_ISDIR(status.st_mode) or stat.S_ISLNK(status.st_mode):
-        entry.type = tarfile.DIRTYPE if stat.S_ISDIR(status.st_mode) else tarfile.SYMTYPE
+    if not stat.S_ISREG(status.st_mode):
+        entry.type = tarfile.SYMTYPE if stat.S_ISLNK(status.st_mode) else tarfile.DIRTYPE
         entry.linkname = os.readlink(path) if entry.issym() else ""
         output.write(entry.tobuf())
-    return status
+        return 0
+    entry.size = state.size
+    output.write(entry.tobuf())
+    checksum = 0
+    for chunk in _chunks(path, state.size):
+        _check_space(output)
+        output.write(chunk)
+        checksum = zlib.crc32(chunk, checksum)
+    output.write(bytes(-entry.size % tarfile.BLOCKSIZE))
+    return checksum
 
 
-def _is_intact(path: str, inode: int, size: int) -> bool:
+def _checksum(path: Path, size: int) -> int:
+    checksum = 0
+    for chunk in _chunks(path, size):
+        checksum = zlib.crc32(chunk, checksum)
+    return checksum
+
+
+def _try_packing(archive: Path, top: Path, scan: Callable[[], dict[str, _State]]) -> list[str]:
+    """Write the archive, and return the names whose changes have spoilt it."""
+    before = scan()
+    was_still = scan() == before
+    checksums = {}
     try:
-        status = os.lstat(path)
-    except FileNotFoundError:
-        return False
-    return status.st_ino == inode and status.st_size >= size
-
-
-def pack(archive: Path, top: Path, entries: Callable[[Path], Iterator[Path]] = _entries) -> None:
-    """Write a directory into an archive. Sockets, pipes and devices are left out."""
-    for _ in range(ATTEMPTS):
-        copied = []
-        has_all = True
         with gzip.open(archive, "wb", compresslevel=1) as output:
-            for path in entries(top):
-                try:
-                    status = _write_entry(cast(IO[bytes], output), top, path)
-                    copied.append((str(path), status.st_ino, status.st_size))
-                except FileNotFoundError:
-                    has_all = False
+            for name, state in before.items():
+                checksums[name] = _write_entry(cast(IO[bytes], output), top, name, state)
             output.write(bytes(2 * tarfile.BLOCKSIZE))
-        if has_all and all(_is_intact(*each) for each in copied):
+        for name, state in before.items():
+            if stat.S_ISREG(state.mode) and _checksum(top / name, state.size) != checksums[name]:
+                return [name]
+    except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+        return [name]
+    after = scan()
+    changed = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
+    have_grown = all(name in before and name in after and after[name].extends(before[name]) for name in changed)
+    return [] if have_grown and (was_still or len(changed) <= 1) else changed
+
+
+def pack(archive: Path, top: Path, entries: Entries = _entries, paths: Sequence[str] = ()) -> None:
+    """Write a directory, or some `paths` in it, into an archive. Raises ValueError if they keep changing.
+
+    Sockets, pipes and devices are left out.
+    """
+    for attempt in range(ATTEMPTS):
+        time.sleep(PAUSE_S * attempt)
+        if not (changed := _try_packing(archive, top, partial(_scan, top, paths, entries))):
             return
+    raise ValueError(
+        f"{changed[0]!r} changed while it was read, in the last of {ATTEMPTS} attempts, so the copy was discarded: "
+        "have the `backup` command write a file that nothing else changes, and name it in `backup_paths`"
+    )
 
 
 def _set_attributes(descriptor: int, entry: tarfile.TarInfo) -> None:
@@ -131,6 +199,9 @@ def unpack(archive: Path, top: Path) -> None:
 
 if __name__ == "__main__":
     try:
-        (pack if sys.argv[1] == "pack" else unpack)(Path(sys.argv[2]), Path(sys.argv[3]))
+        if sys.argv[1] == "pack":
+            pack(Path(sys.argv[2]), Path(sys.argv[3]), paths=sys.argv[4:])
+        else:
+            unpack(Path(sys.argv[2]), Path(sys.argv[3]))
     except (OSError, ValueError, EOFError, tarfile.TarError, zlib.error) as failure:
         sys.exit(str(failure))

@@ -1,7 +1,7 @@
 """Copies a node's volumes into Loggos files before a backup, which then carries them, and fills restored volumes from there.
 
 The agent may be unable to read a volume, so helpers of the runner pack and unpack it. Their archive passes through the runner's
-downloads. Each volume has one copy, which the next replaces atomically.
+downloads. Each volume has one copy, which the next replaces atomically, unless its files changed while they were read.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.workloads import VolumeSpec, WorkloadSpec
     from loggos.operations.workloads.code_store import CodeStore
 
 COPY: Final = "copy-volume"
@@ -110,12 +110,15 @@ class VolumeCopies:
         await asyncio.sleep(ANSWER_S)
         del self._copying[request]
 
-    async def _make_consistent(self, volume: Volume, spec: WorkloadSpec, command: tuple[str, ...]) -> None:
-        holder = self._agent.machine.holder_of(volume)
-        if command and holder is not None:
-            launch = replace(_helper(volume, spec), command=command, beside=holder.id, run_ms=COMMAND_MS_MAX)
+    async def _make_consistent(self, volume: Volume, spec: WorkloadSpec, settings: VolumeSpec) -> tuple[str, ...]:
+        """Run the backup command, and return the paths to copy, or none for all."""
+        if settings.backup_command:
+            if (holder := self._agent.machine.holder_of(volume)) is None:
+                return ()  # What the command wrote last is outdated, and nothing changes the other files.
+            launch = replace(_helper(volume, spec), command=settings.backup_command, beside=holder.id, run_ms=COMMAND_MS_MAX)
             if failure := await self._runner.run_helper(launch):
                 raise LoggosError(f"its backup command failed: {failure}")
+        return settings.backup_paths
 
     async def _copy(self, volume_id: int) -> None:
         await self._agent.catch_up()
@@ -123,9 +126,9 @@ class VolumeCopies:
         volume = machine.volumes.get(volume_id)
         if volume is None or not (settings := backup_settings(machine, volume)) or not (spec := spec_of_volume(machine, volume)):
             raise LoggosError("its service has changed meanwhile")
-        await self._make_consistent(volume, spec, settings.backup_command)
+        paths = await self._make_consistent(volume, spec, settings)
         with self._archive(volume) as archive:
-            await self._run_archiver("pack", archive, volume.directory, volume, spec)
+            await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths)
             await self._store.in_thread(lambda files: files.put_file(copy_path(volume), archive))
 
     async def _restore(self, call: Call, arguments: RestoreVolumes) -> dict[str, int]:
@@ -195,12 +198,12 @@ class VolumeCopies:
         finally:
             path.unlink(missing_ok=True)
 
-    async def _run_archiver(self, action: str, archive: Path, key: str, volume: Volume, spec: WorkloadSpec) -> None:
+    async def _run_archiver(self, action: str, archive: Path, key: str, volume: Volume, spec: WorkloadSpec, *paths: str) -> None:
         """Run it as a `prepare`, which is outside a container, but has the rights of all its users."""
         directory = str(self._runner.layout.volume(key))
         launch = replace(
             _helper(volume, spec),
-            prepare=(sys.executable, "-P", "-m", "loggos.fleet.volumes.archive", action, str(archive), directory),
+            prepare=(sys.executable, "-P", "-m", "loggos.fleet.volumes.archive", action, str(archive), directory, *paths),
             prepare_environment={"PYTHONPATH": os.environ.get("PYTHONPATH", "")},
             only_prepares=True,
             archive=str(archive),
