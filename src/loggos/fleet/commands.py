@@ -11,11 +11,12 @@ from typing import Final
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
 from loggos.fleet.measure.results import Measurement, Measuring
-from loggos.fleet.table_rows import Condition, Exit, NodeOffer
+from loggos.fleet.table_rows import Condition, Exit, NodeOffer, RotationStage
 from loggos.fleet.workloads import Pairs, Ports, QueueSpec, WorkloadSpec
 
 FLEET: Final = 6  # the state machine's id
 AGENT: Final = "agent"  # the kind of an agent's registration
+ROTATION_LEVEL: Final = 7  # the feature level of `BeginRotation`, and of a database's roles
 RESEAL_LEVEL: Final = 6  # the feature level of `Reseal`
 CONDITIONS_LEVEL: Final = 6  # the feature level of `Withhold`, `Renew`, trials, rebalancing, and moves after a failed start
 
@@ -92,6 +93,23 @@ class SeedDatabase(Command, frozen=True, tag=92):
 
     name: str
     sealed: bytes
+
+
+class BeginRotation(Command, frozen=True, tag=110):
+    """Begins to rotate a database's credentials, unless that is under way. Returns the round that it leads to."""
+
+    name: str
+    is_urgent: bool = False
+    user: str = ""
+
+
+class AdvanceRotation(Command, frozen=True, tag=111):
+    """Ends a stage of a rotation. A `caveat` says why the internal passwords cannot change."""
+
+    name: str
+    round: int
+    stage: RotationStage
+    caveat: str = ""
 
 
 class RemoveSecret(Command, frozen=True, tag=7):

@@ -45,6 +45,8 @@ def needed_level(spec: WorkloadSpec) -> tuple[int, str]:
         return own
     if any(volume.backup_paths for volume in spec.volumes):
         return CAPACITY_LEVEL, "volumes"
+    if spec.database_roles or spec.used_roles:
+        return CAPACITY_LEVEL, "roles" if spec.database_roles else "uses"
     if spec.objective is not None:
         return CAPACITY_LEVEL, "objective"
     if spec.autoscale is not None and spec.autoscale.signal is Signal.OBJECTIVE:

@@ -28,11 +28,12 @@ from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_M
 from loggos.fleet.controller import commands as decisions
 from loggos.fleet.handlers.applications import ApplicationHandlers
 from loggos.fleet.handlers.measurements import MeasurementHandlers
+from loggos.fleet.handlers.rotations import RotationHandlers
 from loggos.fleet.handlers.tasks import TaskHandlers
 from loggos.fleet.table_rows import FleetNode, NodeMark, TaskState
 
 
-class FleetStateMachine(ApplicationHandlers, MeasurementHandlers, TaskHandlers):
+class FleetStateMachine(ApplicationHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers):
     """The replicated state of the fleet."""
 
     ID = commands.FLEET
@@ -52,6 +53,8 @@ class FleetStateMachine(ApplicationHandlers, MeasurementHandlers, TaskHandlers):
                 commands.SetSecret: self._set_secret,
                 commands.RemoveSecret: self._remove_secret,
                 commands.SeedDatabase: self._seed_database,
+                commands.BeginRotation: self._begin_rotation,
+                commands.AdvanceRotation: self._advance_rotation,
                 commands.Reseal: self._reseal,
                 commands.Offer: self._offer,
                 commands.Withhold: self._offer,

@@ -164,6 +164,7 @@ class Revision(Record, frozen=True):
         if self.number == other.number:
             return True
         rescaled = replace(self.spec, count=other.spec.count, autoscale=other.spec.autoscale)
+        rescaled = replace(rescaled, database_roles=other.spec.database_roles)  # which agents give to running instances
         return rescaled == other.spec and not self.has_failed and (not other.spec.borrows_rights or self.user == other.user)
 
 
@@ -343,6 +344,39 @@ class Secret(Record, frozen=True):
     wall_ms: int = 0
     is_temporary: bool = False  # dropped together with the last workload that receives it
     is_retired: bool = False  # removed or reverted, and kept only for the revisions that refer to it
+
+
+class RotationStage(IntEnum):
+    """How far a database has moved to its latest credentials. handlers/rotations.py has the transitions."""
+
+    SETTLED = 0
+    OFFERED = 1
+    SWITCHED = 2
+    RETIRING = 3
+
+
+class Rotation(Record, frozen=True):
+    """The latest rotation of a database's credentials, which are numbered in rounds from 0. The row outlives its workload."""
+
+    name: str
+    round: int = 0
+    stage: RotationStage = RotationStage.SETTLED
+    internal: int = 0  # the round of the passwords that only its instances and the agents use
+    index: int = 0  # from which launches get the credentials of `round`
+    is_urgent: bool = False  # it does not wait for the tasks that have the former ones
+    user: str = ""
+    caveat: str = ""  # a sentence that says why `internal` has not followed
+
+    @property
+    def given(self) -> int:
+        """The round whose credentials a launch gets."""
+        return self.round - 1 if self.stage is RotationStage.OFFERED else self.round
+
+    @property
+    def accepted(self) -> tuple[int, ...]:
+        """The rounds whose credentials must work."""
+        has_both = self.stage in (RotationStage.OFFERED, RotationStage.SWITCHED)
+        return (self.round - 1, self.round) if has_both else (self.round,)
 
 
 class Change(Record, frozen=True):

@@ -27,6 +27,7 @@ from loggos.fleet.table_rows import (
     NodeMark,
     Rehearsal,
     Revision,
+    Rotation,
     Run,
     RunState,
     Secret,
@@ -60,6 +61,7 @@ class FleetTables(TableStateMachine):
         self.volumes: Table[int, Volume] = Table(Volume, lambda row: row.id)
         self.measurements: Table[str, Measurement] = Table(Measurement, lambda row: row.service)
         self.measuring: Table[str, Measuring] = Table(Measuring, lambda row: row.service)
+        self.rotations: Table[str, Rotation] = Table(Rotation, lambda row: row.name)
 
         self.tasks_by_workload = self.tasks.group(lambda task: task.workload)
         self.tasks_by_state = self.tasks.group(lambda task: task.state)
@@ -83,7 +85,7 @@ class FleetTables(TableStateMachine):
 
         public = (self.nodes, self.workloads, self.revisions, self.runs, self.tasks, self.queues, self.secrets, self.changes)
         of_applications = (self.applications, self.releases, self.owners)
-        later = (self.volumes, self.measurements, self.measuring)
+        later = (self.volumes, self.measurements, self.measuring, self.rotations)
         super().__init__((*public, self.marks, self.last_ids, self.rehearsals, *of_applications, *later), handlers)
 
     # --- reading -------------------------------------------------------------------------------------------------------------
@@ -140,6 +142,10 @@ class FleetTables(TableStateMachine):
     def secrets_of(self, application: str) -> dict[str, int]:
         """Return the current version of each of an application's secrets, sorted by name."""
         return dict(key for key in self.secrets_by_scope.of(application) if not self.secrets[key].is_retired)
+
+    def rotation_of(self, name: str) -> Rotation:
+        """Return the state of a database's credentials, also if they were never rotated."""
+        return self.rotations.get(name) or Rotation(name)
 
     def releases_of(self, application: str) -> list[AppRelease]:
         """Return the releases that are kept of an application, oldest first."""

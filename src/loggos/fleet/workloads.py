@@ -240,6 +240,8 @@ class WorkloadSpec(Record, frozen=True):
     bucket_url: str = ""  # "scheme://host[:port]" at which the proxy serves the bucket
     volumes: tuple[VolumeSpec, ...] = ()  # sorted by name
     objective: Objective | None = None
+    database_roles: Pairs = ()  # that a database has besides its owner, each with its access
+    used_roles: Pairs = ()  # the databases among `uses` to which it signs in as such a role, each with that role
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

@@ -83,6 +83,16 @@ class StatusPart(Protocol):
         """Yield its problems, apart from those that any service can have."""
 
 
+class RotationPart(Protocol):
+    """The module `rotation`, for a service that `rotates`. The fleet's `rotation_of` says which credentials are wanted."""
+
+    async def enforce(self, host: Host, task: Task) -> None:
+        """Make one of this node's instances accept those, and no others. Raises LoggosError or OSError until it does."""
+
+    async def why_internal_stays(self, host: Host, name: str) -> str:
+        """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
+
+
 class ExportPart(Protocol):
     """The module `export`."""
 
@@ -118,6 +128,7 @@ class Managed:
     slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
     flush_route = ""  # the call that brings its archive up to date before a backup
     has_environment = False
+    rotates = False  # `loggos db rotate` can change its credentials
     has_superuser = False  # as which a session can sign in
 
     def describes(self, spec: WorkloadSpec) -> bool:
@@ -179,6 +190,10 @@ class Managed:
     def status_part(self) -> StatusPart:
         """Return the module that judges a database."""
         return cast(StatusPart, self._part("status"))
+
+    def rotation_part(self) -> RotationPart:
+        """Return the module that gives running instances their credentials, if it `rotates`."""
+        return cast(RotationPart, self._part("rotation"))
 
     def export_part(self) -> ExportPart:
         """Return the module that translates a database for Kubernetes."""

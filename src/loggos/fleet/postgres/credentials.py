@@ -8,9 +8,14 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.postgres.logins import Login, Logins, Role, user_of
 from loggos.fleet.postgres.names import API_USER, OWNER, REPLICATOR, SUPERUSER
+
+if TYPE_CHECKING:
+    from loggos.fleet.table_rows import Rotation
+    from loggos.fleet.workloads import Pairs
 
 SEED_BYTES: Final = 32
 
@@ -21,13 +26,21 @@ class Credentials:
     def __init__(self, seed: bytes) -> None:
         self._seed = seed
 
-    def password(self, role: str) -> str:
-        """Return a role's password, which needs no quoting in a URL or in SQL."""
-        return self._derive(f"password {role}")[:16].hex()
+    def password(self, role: str, number: int = 0) -> str:
+        """Return a role's password in a round of credentials. It needs no quoting in a URL or in SQL."""
+        return self._derive(f"password {role} {number}" if number else f"password {role}")[:16].hex()
 
-    def passwords(self) -> dict[str, str]:
-        """Return all passwords by role."""
-        return {role: self.password(role) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
+    def logins(self, declared: Pairs, rotation: Rotation) -> Logins:
+        """Return who may sign in, given the declared roles."""
+
+        def login(role: str, number: int) -> Login:
+            return Login(user_of(role, number), self.password(role, number))
+
+        roles = tuple(
+            Role(role, access, login(role, rotation.given), tuple(login(role, number) for number in rotation.accepted))
+            for role, access in ((OWNER, ""), *declared)
+        )
+        return Logins(roles, {role: self.password(role, rotation.internal) for role in (SUPERUSER, REPLICATOR, API_USER)})
 
     def authority(self) -> str:
         """Return the CA's certificate as PEM."""

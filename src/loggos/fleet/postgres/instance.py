@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from loggos.fleet.postgres import names
+from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.programs import find_programs
 from loggos.fleet.postgres.server import Server
 from loggos.fleet.workloads import Postgres
@@ -22,7 +23,7 @@ class Instance(msgspec.Struct, frozen=True):
     replicas: int  # at the task's launch; a change restarts no instance
     memory_mib: int
     size_mib: int
-    passwords: dict[str, str]
+    passwords: dict[str, str]  # at the task's launch; `logins` has the present ones
     is_secured: bool
     volume_id: int = 0
     volume_ids: tuple[int, ...] = ()  # of all replicas, without those that are lost or deleted
@@ -67,14 +68,22 @@ class Instance(msgspec.Struct, frozen=True):
         return os.path.join(os.environ["LOGGOS_SECRETS"], names.CERTIFICATE_FILE)
 
     @property
+    def logins(self) -> Logins:
+        """Who may sign in at present. The agent replaces their file during a rotation."""
+        try:
+            return msgspec.json.decode(Path(os.environ["LOGGOS_SECRETS"], LOGINS_FILE).read_bytes(), type=Logins)
+        except (KeyError, FileNotFoundError):
+            return Logins.first(self.passwords)
+
+    @property
     def server(self) -> Server:
-        """The way to its own PostgreSQL and Patroni."""
+        """The way to its own PostgreSQL and Patroni. A rotation outdates its passwords, so it must not be kept."""
         host = os.environ["LOGGOS_HOST"]
         return Server(
             {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host),
             int(os.environ["PORT"]),
             int(os.environ[f"PORT_{names.API_PORT.upper()}"]),
             os.path.join(os.environ["LOGGOS_SECRETS"], names.authority_file(self.name)),
-            self.passwords,
+            self.passwords | self.logins.internal,
             self.version,
         )

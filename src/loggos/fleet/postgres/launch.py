@@ -13,6 +13,7 @@ from loggos.base.errors import ConfigError
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.commands import SeedDatabase
 from loggos.fleet.postgres import names
+from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import LOOPBACK
 from loggos.fleet.table_rows import VolumeState
@@ -48,7 +49,7 @@ class DatabaseStep:
         used = (machine.spec_of(row) for row in map(machine.workloads.get, spec.uses) if row)
         databases = {each.name: each.postgres for each in used if each.postgres}
         for name in databases:
-            launch = await self._with_url(name, variable_prefix(spec, name), launch, is_only=len(databases) == 1)
+            launch = await self._with_url(name, spec, launch, is_only=len(databases) == 1)
         if spec.session is not None and spec.session.workload in databases:
             name = spec.session.workload
             launch = _with_clients(launch, databases[name].version or await self._data_version(name))
@@ -81,6 +82,13 @@ class DatabaseStep:
             advice = f"check its secrets directory, or after a restore without the keys run `loggos secret rm {secret}`"
             raise LaunchError(f"this node cannot decrypt the passwords of {name}: {advice}") from None
 
+    async def logins(self, name: str) -> Logins:
+        """Return who may sign in to a database at present. Raises LaunchError."""
+        credentials = await self.credentials(name)
+        machine = self._agent.machine
+        workload = machine.workloads.get(name)
+        return credentials.logins(machine.spec_of(workload).database_roles if workload else (), machine.rotation_of(name))
+
     async def server(self, task: Task) -> Server:
         """Return the way to a running instance on any node. Raises LaunchError or OSError."""
         from loggos.fleet.postgres.server import Server
@@ -92,7 +100,8 @@ class DatabaseStep:
         partial = self._directory / ".authority"
         partial.write_text(credentials.authority())
         authority = partial.replace(self._directory / names.authority_file(task.workload))  # another thread may be reading it
-        return Server(host, task.port, task.port_of(names.API_PORT), str(authority), credentials.passwords())
+        passwords = (await self.logins(task.workload)).internal
+        return Server(host, task.port, task.port_of(names.API_PORT), str(authority), passwords)
 
     async def _with_instance(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         from loggos.fleet.postgres.instance import Instance
@@ -110,6 +119,7 @@ class DatabaseStep:
         stable = machine.revisions.get((spec.name, workload.stable))
         proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()
         credentials = await self.credentials(spec.name)
+        logins = await self.logins(spec.name)
         instance = Instance(
             name=spec.name,
             postgres=spec.postgres,
@@ -117,7 +127,7 @@ class DatabaseStep:
             replicas=spec.count,
             memory_mib=spec.resources.memory_mib,
             size_mib=spec.volumes[0].size_mib,
-            passwords=credentials.passwords(),
+            passwords={**logins.internal, names.OWNER: logins.of(names.OWNER).password},
             volume_id=task.volumes[0],
             volume_ids=(task.volumes[0], *(each.id for each in volumes)),
             left_over={each.id: each.replica for each in volumes if each.replica >= workload.replicas},
@@ -127,20 +137,26 @@ class DatabaseStep:
         )
         files = {
             names.INSTANCE_FILE: msgspec.json.encode(instance),
+            LOGINS_FILE: msgspec.json.encode(logins),
             names.CERTIFICATE_FILE: credentials.certificate([LOOPBACK, "localhost", self._agent.config.own_address[0]]).encode(),
             names.authority_file(spec.name): credentials.authority().encode(),
         }
         return replace(launch, files={**launch.files, **files}, is_unprivileged=True)
 
-    async def _with_url(self, name: str, prefix: str, launch: Launch, *, is_only: bool) -> Launch:
+    async def _with_url(self, name: str, spec: WorkloadSpec, launch: Launch, *, is_only: bool) -> Launch:
         credentials = await self.credentials(name)
+        role = (spec.session and spec.session.role) or dict(spec.used_roles).get(name, names.OWNER)
+        try:
+            login = (await self.logins(name)).of(role)
+        except KeyError:
+            raise LaunchError(f"{name} has no role {role}: declare it under `roles` in the database's table") from None
+        prefix = variable_prefix(spec, name)
         address = launch.environment[f"{prefix}_ADDRESS"]
-        password = credentials.password(names.OWNER)
         authority = Layout(Path(self._agent.section.directory)).secrets(launch.task) / names.authority_file(name)
-        url = f"postgresql://{names.OWNER}:{password}@{address}/{names.DATABASE}"
+        url = f"postgresql://{login.user}:{login.password}@{address}/{names.DATABASE}"
         if self._keys():
             url += f"?sslmode=verify-full&sslrootcert={quote(str(authority))}"
-        variables = names.login_variables(prefix, url, password, str(authority), is_only=is_only)
+        variables = names.login_variables(prefix, url, login.password, str(authority), is_only=is_only, user=login.user)
         files = {**launch.files, authority.name: credentials.authority().encode()}
         return replace(launch, environment={**variables, **launch.environment}, files=files)
 

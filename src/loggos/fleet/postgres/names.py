@@ -10,6 +10,7 @@ DATABASE: Final = "app"  # the same everywhere, like the roles, so that a restor
 OWNER: Final = "app"
 SUPERUSER: Final = "postgres"
 REPLICATOR: Final = "replicator"
+KEEPER: Final = "loggos"  # a second superuser, which can sign in only through an instance's private socket
 API_USER: Final = "patroni"
 API_PORT: Final = "patroni"
 VOLUME: Final = "data"
@@ -47,7 +48,7 @@ def member_name(replica: int) -> str:
     return f"replica-{replica}"
 
 
-def login_variables(prefix: str, url: str, password: str, authority: str, *, is_only: bool) -> dict[str, str]:
+def login_variables(prefix: str, url: str, password: str, authority: str, *, is_only: bool, user: str = OWNER) -> dict[str, str]:
     """Return what a workload gets for a database besides its address. Many programs cannot take libpq's URL, only its parts."""
-    parts = {"URL": url, "USER": OWNER, "PASSWORD": password, "NAME": DATABASE, "CA_FILE": authority}
+    parts = {"URL": url, "USER": user, "PASSWORD": password, "NAME": DATABASE, "CA_FILE": authority}
     return {f"{prefix}_{part}": value for part, value in parts.items()} | ({"DATABASE_URL": url} if is_only else {})
