@@ -1,18 +1,23 @@
 """Retention, gaps, who founds a generation, and the times of a restore."""
 
 import gzip
+import random
 from datetime import datetime
 from types import SimpleNamespace
 
+import cramjam
 import msgspec
 import pytest
 from kazoo.exceptions import NoNodeError
 
 from loggos.base.errors import InputError
 from loggos.cli.moments import parse_moment
-from loggos.fleet.postgres.archive import BaseBackup, has_gap, is_recoverable, needed_backups, reaches
+from loggos.fleet.postgres.archive import SEGMENT_BYTES, BaseBackup, Contents, has_gap, needed_backups, reaches
 from loggos.fleet.postgres.generations import Generation, Generations, other_holders
 from loggos.fleet.postgres.programs import DatabaseError
+
+SEGMENT = gzip.compress(bytes(SEGMENT_BYTES), 1)
+TAR = bytes(cramjam.snappy.compress(random.Random(0).randbytes(70_000)))
 
 
 def ms(text):
@@ -26,6 +31,15 @@ NOW_MS = ms("2026-07-02 23:30Z")
 def test_the_last_backup_before_the_window_is_kept(since_ms, kept):
     backups = [BaseBackup(1, "a", 10), BaseBackup(1, "b", 20), BaseBackup(2, "c", 30)]
     assert "".join(each.id for each in needed_backups(backups, since_ms)) == kept
+
+
+@pytest.mark.parametrize(("flaws", "kept"), [("-dd-", "acd"), ("--dd", "bcd"), ("-mdd", "acd"), ("--m-", "bcd"), ("ddd-", "cd")])
+def test_the_last_backup_from_before_the_damage_outlives_the_window(flaws, kept):
+    backups = [
+        BaseBackup(1, name, 10 * at + 10, defect="missing" * (flaw == "m"), damage="block 1" * (flaw == "d"))
+        for at, (name, flaw) in enumerate(zip("abcd", flaws, strict=True))
+    ]
+    assert "".join(each.id for each in needed_backups(backups, 35)) == kept
 
 
 @pytest.mark.parametrize(
@@ -56,6 +70,48 @@ def info(status, first):
     return f"status={status}\nbegin_wal=00000001{first:016X}\nend_time=2026-01-31 14:05:09+00:00\n".encode()
 
 
+def contents(objects, verified=None):
+    return Contents({key: len(data) for key, data in objects.items()}, lambda key, start: objects[key][start:], verified)
+
+
+def archive_of(*segments):
+    """Return an archive as release 0.17 wrote it, without contents.json."""
+    wal = {f"1/wals/0000000100000000/00000001{at:016X}.gz": SEGMENT for at in segments}
+    return {**wal, "1/base/A/backup.info": info("DONE", 2), "1/base/A/data.tar.snappy": TAR}
+
+
+MANIFEST = {"1/base/A/contents.json": b'{"sizes": {"data.tar.snappy": %d}}' % len(TAR)}
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"1/base/A/data.tar.snappy": None},
+        {"1/base/A/data.tar.snappy": b""},
+        {"1/base/A/data.tar.snappy": TAR[:-1]},
+        {"1/base/A/data.tar.snappy": TAR[:5_000]},
+        {"1/base/A/data.tar.snappy": TAR + TAR, **MANIFEST},
+        {"1/base/A/contents.json": b'{"sizes": {"data_0001.tar.snappy": 5}}'},
+        {"1/base/A/backup.info": b""},
+        {"1/base/A/backup.info": info("DONE", 2)[:-15]},
+        {"1/base/A/backup.info": info("DONE", 2) + b"tablespaces=[('fast', 16390, '/fast')]\n"},
+        {"1/base/A/backup.info": info("DONE", 2) + b"end_wal=000000010000000000000005\n"},
+        *({f"1/wals/0000000100000000/00000001{at:016X}.gz": data} for at in (2, 3, 4) for data in (b"", SEGMENT[:-1], None)),
+    ],
+)
+def test_an_archive_is_judged_by_its_contents(change):
+    whole, verified, lsn = archive_of(2, 3, 4), set(), 4 * SEGMENT_BYTES + 100
+    assert contents(whole, verified).is_recoverable(lsn) and contents(whole | MANIFEST).is_recoverable(lsn)
+    damaged = {key: data for key, data in (whole | change).items() if data is not None}
+    assert not contents(damaged, verified).is_recoverable(lsn)
+
+
+def test_an_earlier_base_backup_makes_up_for_one_without_data():
+    found = contents(archive_of(2, 3, 4) | {"1/base/B/backup.info": info("DONE", 4)})
+    assert found.is_recoverable()
+    assert [each.defect for each in found.backups()] == ["", "data.tar.snappy is missing"]
+
+
 def test_only_a_shutdown_checkpoint_may_lie_beyond_the_archive():
     keys = [f"1/wals/x/{timeline:08X}{at:016X}.gz" for timeline, at in ((1, 5), (2, 3))]  # the first is a deposed primary's
     assert [reaches(keys, lsn) for lsn in (0x3000100, 0x4000000, 0x4000028, 0x4000060)] == [True, True, True, False]
@@ -63,21 +119,20 @@ def test_only_a_shutdown_checkpoint_may_lie_beyond_the_archive():
 
 
 def test_a_damaged_history_is_a_gap():
-    objects = {f"1/wals/{at:08X}00000000/{at:08X}{at:016X}.gz": b"" for at in (1, 2)}
-    objects["1/base/20260130T140500/backup.info"] = info("DONE", 1)
+    objects = {f"1/wals/{at:08X}00000000/{at:08X}{at:016X}.gz": SEGMENT for at in (1, 2)}
+    objects |= {"1/base/A/backup.info": info("DONE", 1), "1/base/A/data.tar.snappy": TAR}
     whole = gzip.compress(b"1\t0/20000A0\tno recovery target specified\n")
     for history in whole, whole[:-9], whole[:10] + b"\xff" * 9, b"text", b"":
         objects["1/wals/00000002.history.gz"] = history
-        assert is_recoverable(objects, objects.get) == (history == whole)
+        assert contents(objects).is_recoverable() == (history == whole)
 
 
 def test_only_a_complete_base_backup_makes_up_for_a_gap():
-    objects = {f"1/wals/0000000100000000/00000001{at:016X}.gz": b"" for at in (2, 4, 5)}
-    assert not is_recoverable(objects, objects.get)
-    objects["1/base/20260130T140500/backup.info"] = info("DONE", 2)
+    objects = archive_of(2, 4, 5)
+    assert not contents({key: data for key, data in objects.items() if "wals" in key}).is_recoverable()
     for status in "STARTED", "FAILED", "DONE":
-        objects["1/base/20260131T140500/backup.info"] = info(status, 4)
-        assert is_recoverable(objects, objects.get) == (status == "DONE")
+        objects |= {"1/base/B/backup.info": info(status, 4), "1/base/B/data.tar.snappy": TAR}
+        assert contents(objects).is_recoverable() == (status == "DONE")
 
 
 @pytest.mark.parametrize(

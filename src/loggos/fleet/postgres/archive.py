@@ -1,7 +1,8 @@
 """A database's archive: a bucket with one Barman server for each generation (generations.py). This runs in the task.
 
     GENERATION/base/ID/     a base backup; backup.info says DONE only once the WAL that it needs is archived
-    GENERATION/wals/
+                            contents.json has the sizes of its tars, which Barman does not record, and the result of its check
+    GENERATION/wals/        written by uploader.py
 
 Barman is licensed under the GPL, so it is run and never imported.
 """
@@ -14,26 +15,40 @@ import os
 import re
 import shlex
 import subprocess
+import sys
 import tempfile
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from loggos.fleet.postgres.programs import DatabaseError
 
-ARCHIVE_TIMEOUT_S: Final = 60  # the longest that a commit waits for its WAL segment to be closed
+ARCHIVE_TIMEOUT_S: Final = 45  # the longest that a commit waits for its WAL segment to be closed
 READ_TIMEOUT_S: Final = 30
 FETCH_ATTEMPTS: Final = 10  # for one WAL segment, 3 s apart: enough for a node's restart
 FETCH_AHEAD: Final = 16
 SPOOL: Final = "barman-spool"  # in the data directory; any user could fill the default one
 _WAL_FILE: Final = re.compile(r"/([0-9A-F]{24}|[0-9A-F]{8}\.history)\.gz$")
-_FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")  # in a history: an ancestor, and the LSN at which it ends
+FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")  # in a history: an ancestor, and the LSN at which it ends
 SEGMENT_BYTES: Final = 16 << 20
 _SEGMENT_HEADER_BYTES: Final = 40
 _SEGMENTS_PER_LOG: Final = 256
+_SEGMENT_END: Final = SEGMENT_BYTES.to_bytes(4, "little")  # a gzip file ends with the length of its content
+_FRAME_BYTES_MAX: Final = 80_000  # of Snappy's framing format
+_MANIFEST: Final = "contents.json"
+UPLOAD_SOCKET: Final = "upload.sock"  # in the launcher's working directory
+# It changes the directory because a socket's path may have only 107 bytes.
+_ASK_UPLOADER: Final = (
+    'import posix, sys, _socket; _, home, generation, path = sys.argv; request = generation + " " + posix.getcwd() + "/" + path; '
+    f'posix.chdir(home); s = _socket.socket(_socket.AF_UNIX); s.connect("{UPLOAD_SOCKET}"); '
+    's.sendall(request.encode(errors="surrogateescape")); reply = s.recv(8192).decode(); sys.exit(reply != "ok" and reply)'
+)
 
 
 class BaseBackup(NamedTuple):
@@ -43,6 +58,87 @@ class BaseBackup(NamedTuple):
     id: str
     end_ms: int = 0
     first_segment: str = ""
+    last_segment: str = ""
+    size_bytes: int = 0  # of the database
+    defect: str = ""  # which of its files is missing or incomplete
+    damage: str | None = None  # which pages have wrong checksums, or None if they were not checked
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether nothing is known to be wrong with it."""
+        return not self.defect and not self.damage
+
+
+class _Manifest(msgspec.Struct, frozen=True):
+    sizes: dict[str, int] = {}
+    damage: str | None = None
+
+
+class Contents:
+    """Judges an archive by its objects, which `sizes` lists. `read` returns one from an offset on.
+
+    `verified` has the keys and sizes of the segments that were found complete, so that each is read only once.
+    """
+
+    def __init__(
+        self, sizes: Mapping[str, int], read: Callable[[str, int], bytes], verified: set[tuple[str, int]] | None = None
+    ) -> None:
+        self.sizes = sizes
+        self._read = read
+        self._verified = set() if verified is None else verified
+
+    def backups(self) -> list[BaseBackup]:
+        """Return all base backups, also those that were never finished, the oldest first."""
+        return [self._backup(key) for key in sorted(self.sizes) if key.endswith("/backup.info")]
+
+    def is_recoverable(self, lsn: int = 0) -> bool:
+        """Return whether the objects of one generation have a whole base backup, and all WAL from there to at least `lsn`."""
+        whole = [backup for backup in self.backups() if backup.end_ms and not backup.defect]
+        return bool(whole) and self.has_wal_from(whole[-1]) and reaches(self.sizes, lsn)
+
+    def has_wal_from(self, backup: BaseBackup) -> bool:
+        """Return whether one generation's WAL leads from a base backup to the newest segment."""
+        keys = wal_keys(self.sizes)
+        self._verified &= self.sizes.items()
+        needed = [name for name in keys if name.isalnum() and name >= backup.first_segment]
+        files = {name for name in needed if self._is_whole_segment(keys[name])} | {name for name in keys if not name.isalnum()}
+        if not needed or max(needed) not in files or max(needed) < backup.last_segment:
+            return False
+        try:
+            return not has_gap(files, backup.first_segment, lambda name: gzip.decompress(self._read(keys[name], 0)))
+        except (EOFError, gzip.BadGzipFile, zlib.error):
+            return False
+
+    def _tail(self, key: str, length: int) -> bytes:
+        return self._read(key, max(self.sizes[key] - length, 0)) if self.sizes[key] else b""
+
+    def _is_whole_segment(self, key: str) -> bool:
+        entry = (key, self.sizes[key])
+        if entry not in self._verified and self._tail(key, len(_SEGMENT_END)) == _SEGMENT_END:
+            self._verified.add(entry)
+        return entry in self._verified
+
+    def _backup(self, key: str) -> BaseBackup:
+        info = self._tail(key, self.sizes[key])
+        backup = parse_backup(key, info)
+        if not backup.end_ms:
+            return backup
+        folder = key.removesuffix("backup.info")
+        manifest = _Manifest()
+        with suppress(KeyError, msgspec.MsgspecError):  # Release 0.17 wrote none.
+            manifest = msgspec.json.decode(self._tail(folder + _MANIFEST, self.sizes[folder + _MANIFEST]), type=_Manifest)
+        tablespaces = re.findall(r", (\d+), ", "".join(re.findall(r"(?m)^tablespaces=.*", info.decode(errors="replace"))))
+        for name in sorted({*(f"{each}.tar.snappy" for each in ("data", *tablespaces)), *manifest.sizes}):
+            size = self.sizes.get(folder + name)
+            if size is None or size != manifest.sizes.get(name, size) or not self._ends_with_frame(folder + name):
+                return backup._replace(defect=f"{name} is {'missing' if size is None else 'incomplete'}")
+        return backup._replace(damage=manifest.damage)
+
+    def _ends_with_frame(self, key: str) -> bool:
+        """A frame has a byte for its type, 0 or 1, and three for the length of the rest, which begins with a checksum."""
+        tail = self._tail(key, _FRAME_BYTES_MAX)
+        starts = range(len(tail) - 9, -1, -1)
+        return any(tail[at] < 2 and at + 4 + int.from_bytes(tail[at + 1 : at + 4], "little") == len(tail) for at in starts)
 
 
 class Archive:
@@ -51,16 +147,17 @@ class Archive:
     def __init__(self, bucket: str, variables: Mapping[str, str] = os.environ) -> None:
         self.bucket = bucket
         self._variables = variables
+        self._verified: set[tuple[str, int]] = set()
 
     def settings(self, generation: int) -> dict[str, str]:
-        """Return the settings with which PostgreSQL archives its WAL."""
-        upload = shlex.join(self._barman("wal-archive", generation, "%p", "--gzip", "--compression-level=1"))
+        """Return the settings with which PostgreSQL archives its WAL, through this process's Uploader."""
+        upload = shlex.join([sys.executable, "-ISc", _ASK_UPLOADER, os.getcwd(), str(generation)]).replace("%", "%%")
         return {
             # With "on", a promoted standby would skip the segments that its primary had completed but not yet archived.
             "archive_mode": "always",
             "archive_timeout": f"{ARCHIVE_TIMEOUT_S}s",
             # No recovery reads the skipped files. PostgreSQL itself retries, and waits for that when it shuts down.
-            "archive_command": f"case %f in *.backup|*.partial) ;; *) AWS_MAX_ATTEMPTS=1 {upload};; esac",
+            "archive_command": f"case %f in *.backup|*.partial) ;; *) {upload} %p;; esac",
         }
 
     def prepare_replay(self, generation: int, directory: Path) -> tuple[str, str]:
@@ -88,6 +185,20 @@ class Archive:
         # Barman's gzip for base backups is fixed at its slowest level.
         options = ("--snappy", "--immediate-checkpoint", "--jobs=1", "--max-archive-size=20GB")
         self._run(self._barman("backup", generation, *options), login)
+        if own := [backup for backup in self.backups() if backup.generation == generation]:
+            self.record(own[-1], own[-1].damage)
+
+    def record(self, backup: BaseBackup, damage: str | None) -> None:
+        """Store the present sizes of a base backup's tars, and the result of its check."""
+        folder = f"{backup.generation}/base/{backup.id}/"
+        with self._client() as s3:
+            sizes = {key.removeprefix(folder): size for key, size in self._keys(s3, folder).items() if ".tar" in key}
+            s3.put_object(Bucket=self.bucket, Key=folder + _MANIFEST, Body=msgspec.json.encode(_Manifest(sizes, damage)))
+
+    def abandon(self, generation: int) -> None:
+        """Delete the base backups of a generation that was never founded, so that no recovery chooses it."""
+        with self._client() as s3:
+            self._delete(s3, f"{generation}/base/")
 
     def download(self, backup: BaseBackup, directory: Path) -> None:
         """Unpack a base backup into an empty directory."""
@@ -96,6 +207,17 @@ class Archive:
     def backups(self) -> list[BaseBackup]:
         """Return the complete base backups of all generations, the oldest first."""
         return [backup for backup in self._catalog() if backup.end_ms]
+
+    def sources(self) -> list[BaseBackup]:
+        """Return the base backups for a recovery. One that is not sound is left out if WAL bridges it from one that is."""
+        chosen: list[BaseBackup] = []
+        for backup in self.backups():
+            if not backup.is_sound and chosen and chosen[-1].generation == backup.generation:
+                with self._client() as s3:
+                    if self._contents(s3, f"{backup.generation}/").has_wal_from(chosen[-1]):
+                        continue
+            chosen.append(backup)
+        return chosen
 
     def segments(self, generation: int) -> list[str]:
         """Return the names of a generation's complete WAL segments, in order."""
@@ -118,6 +240,8 @@ class Archive:
         for backup in catalog:
             if backup.end_ms and backup not in kept and backup.generation in generations:
                 self._run(self._barman("backup-delete", backup.generation, f"--backup-id={backup.id}"), {})
+                with self._client() as s3:
+                    self._delete(s3, f"{backup.generation}/base/{backup.id}/")
 
     def last_generation(self) -> int:
         """Return the highest generation that has stored anything, or 0."""
@@ -127,48 +251,56 @@ class Archive:
     def wal_files(self, generation: int) -> list[str]:
         """Return the names of a generation's complete WAL segments and timeline histories."""
         with self._client() as s3:
-            return list(_wal_files(self._keys(s3, f"{generation}/wals/")))
+            return list(wal_keys(self._keys(s3, f"{generation}/wals/")))
 
-    def is_recoverable(self, generation: int) -> bool:
-        """Return whether a generation's newest base backup leads to its newest WAL."""
+    def is_recoverable(self, generation: int, lsn: int = 0) -> bool:
+        """Return whether a generation has a whole base backup, and all WAL from there to at least `lsn`."""
         with self._client() as s3:
-            return is_recoverable(self._keys(s3, f"{generation}/"), lambda key: self._read(s3, key))
+            return self._contents(s3, f"{generation}/").is_recoverable(lsn)
 
-    def _read(self, s3: Any, key: str) -> bytes:
-        return bytes(s3.get_object(Bucket=self.bucket, Key=key)["Body"].read())
+    def _contents(self, s3: Any, prefix: str) -> Contents:
+        return Contents(self._keys(s3, prefix), partial(self._read, s3), self._verified)
+
+    def _read(self, s3: Any, key: str, start: int) -> bytes:
+        return bytes(s3.get_object(Bucket=self.bucket, Key=key, Range=f"bytes={start}-")["Body"].read())
 
     def _catalog(self) -> list[BaseBackup]:
         with self._client() as s3:
-            keys = [key for each in self._generations(s3) for key in self._keys(s3, f"{each}/base/") if key.endswith(".info")]
-            return sorted(_parse_backup(key, self._read(s3, key)) for key in keys)
+            return [backup for each in sorted(self._generations(s3)) for backup in self._contents(s3, f"{each}/base/").backups()]
 
     def _generations(self, s3: Any) -> list[int]:
         pages = s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Delimiter="/")
         names = [each["Prefix"][:-1] for page in pages for each in page.get("CommonPrefixes", ())]
         return [int(name) for name in names if name.isdecimal()]
 
-    def _keys(self, s3: Any, prefix: str) -> list[str]:
+    def _keys(self, s3: Any, prefix: str) -> dict[str, int]:
         pages = s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Prefix=prefix)
-        return [each["Key"] for page in pages for each in page.get("Contents", ())]
+        return {each["Key"]: each["Size"] for page in pages for each in page.get("Contents", ())}
 
     def _delete(self, s3: Any, prefix: str) -> None:
         for key in self._keys(s3, prefix):  # backup.info sorts before the data that it promises
             s3.delete_object(Bucket=self.bucket, Key=key)
 
+    def connect(self, attempts: int = 5) -> Any:
+        """Return an S3 client, which raises botocore's errors."""
+        from botocore.config import Config
+        from botocore.session import Session
+
+        return Session().create_client(
+            "s3",
+            endpoint_url=self._variables["AWS_ENDPOINT_URL"],
+            aws_access_key_id=self._variables["AWS_ACCESS_KEY_ID"],
+            aws_secret_access_key=self._variables["AWS_SECRET_ACCESS_KEY"],
+            verify=self._variables.get("AWS_CA_BUNDLE"),
+            config=Config(read_timeout=READ_TIMEOUT_S, retries={"total_max_attempts": attempts}),
+        )
+
     @contextmanager
     def _client(self) -> Iterator[Any]:
         from botocore.exceptions import BotoCoreError, ClientError
-        from botocore.session import Session
 
         try:
-            client = Session().create_client(
-                "s3",
-                endpoint_url=self._variables["AWS_ENDPOINT_URL"],
-                aws_access_key_id=self._variables["AWS_ACCESS_KEY_ID"],
-                aws_secret_access_key=self._variables["AWS_SECRET_ACCESS_KEY"],
-                verify=self._variables.get("AWS_CA_BUNDLE"),
-            )
-            with closing(client):
+            with closing(self.connect()) as client:
                 yield client
         except (BotoCoreError, ClientError) as error:
             raise DatabaseError(f"the archive /{self.bucket} is not available: {error}") from None
@@ -195,29 +327,21 @@ def last_error(output: str) -> str:
     return re.sub(r"\n.*DETAIL: +", ": ", lines[-1])
 
 
-def _parse_backup(key: str, info: bytes) -> BaseBackup:
+def parse_backup(key: str, info: bytes) -> BaseBackup:
+    """Return what a backup.info says. One that is cut short counts as unfinished."""
     generation, _, name, *_ = key.split("/")
     fields = dict(re.findall(r"(?m)^(\w+)=(.*)$", info.decode(errors="replace")))
-    if fields.get("status") != "DONE":
-        return BaseBackup(int(generation), name)
-    end_ms = math.ceil(datetime.fromisoformat(fields["end_time"]).timestamp()) * 1000
-    return BaseBackup(int(generation), name, end_ms, fields["begin_wal"])
+    if fields.get("status") == "DONE":
+        with suppress(KeyError, ValueError):
+            end_ms = math.ceil(datetime.fromisoformat(fields["end_time"]).timestamp()) * 1000
+            size = next(filter(str.isdecimal, (fields.get("cluster_size", ""), fields.get("size", ""))), 0)
+            return BaseBackup(int(generation), name, end_ms, fields["begin_wal"], fields.get("end_wal", ""), int(size))
+    return BaseBackup(int(generation), name)
 
 
-def _wal_files(keys: Collection[str]) -> dict[str, str]:
+def wal_keys(keys: Collection[str]) -> dict[str, str]:
     """Return the keys of the segments and histories among `keys`, by PostgreSQL's names."""
     return {found[1]: key for key in keys if (found := _WAL_FILE.search(key))}
-
-
-def is_recoverable(keys: Collection[str], read: Callable[[str], bytes]) -> bool:
-    """Return whether the objects of one generation have a complete base backup, and all WAL from there to their newest."""
-    backups = (_parse_backup(key, read(key)) for key in sorted(keys, reverse=True) if key.endswith(".info"))
-    newest = next((backup for backup in backups if backup.end_ms), None)
-    files = _wal_files(keys)
-    try:
-        return newest is not None and not has_gap(files, newest.first_segment, lambda name: gzip.decompress(read(files[name])))
-    except (EOFError, gzip.BadGzipFile, zlib.error):
-        return False
 
 
 def reaches(keys: Collection[str], lsn: int) -> bool:
@@ -225,16 +349,19 @@ def reaches(keys: Collection[str], lsn: int) -> bool:
 
     A clean shutdown archives everything but its own checkpoint, which is the first record of the next segment.
     """
-    newest = max(filter(str.isalnum, _wal_files(keys)), default="")
-    return bool(newest) and lsn <= (_position(newest) + 1) * SEGMENT_BYTES + _SEGMENT_HEADER_BYTES
+    newest = max(filter(str.isalnum, wal_keys(keys)), default="")
+    return bool(newest) and lsn <= (position(newest) + 1) * SEGMENT_BYTES + _SEGMENT_HEADER_BYTES
 
 
 def needed_backups(backups: Sequence[BaseBackup], since_ms: int) -> Sequence[BaseBackup]:
-    """Return the backups from the last one that had ended by `since_ms` on."""
-    return backups[max((at for at, backup in enumerate(backups) if backup.end_ms <= since_ms), default=0) :]
+    """Return the backups from the last whole one that had ended by `since_ms` on, and the last one from before any damage."""
+    first = max((at for at, backup in enumerate(backups) if backup.end_ms <= since_ms and not backup.defect), default=0)
+    sound = [backup for backup in backups[: first + 1] if backup.is_sound]
+    return [*sound[-1:], *(backup for backup in backups[first:] if backup not in sound)]
 
 
-def _position(segment: str) -> int:
+def position(segment: str) -> int:
+    """Return the number of a segment, whatever its timeline."""
     return int(segment[8:16], 16) * _SEGMENTS_PER_LOG + int(segment[16:], 16)
 
 
@@ -248,11 +375,11 @@ def has_gap(files: Collection[str], first: str, read: Callable[[str], bytes]) ->
     if any(name not in files for name in histories):
         return True
     # The segment of a fork belongs to the later timeline. A deposed primary may archive its own, and further ones.
-    forks = _FORK.findall(read(histories[-1])) if histories else ()
+    forks = FORK.findall(read(histories[-1])) if histories else ()
     ends = {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(offset, 16) // SEGMENT_BYTES for parent, log, offset in forks}
-    ends[int(newest[:8], 16)] = _position(newest) + 1
-    if ends.get(timeline, 0) <= _position(first):
+    ends[int(newest[:8], 16)] = position(newest) + 1
+    if ends.get(timeline, 0) <= position(first):
         return True
-    archived = {(int(name[:8], 16), _position(name)) for name in segments}
-    positions = range(_position(first), _position(newest) + 1)
+    archived = {(int(name[:8], 16), position(name)) for name in segments}
+    positions = range(position(first), position(newest) + 1)
     return any((min(each for each, end in ends.items() if at < end), at) not in archived for at in positions)

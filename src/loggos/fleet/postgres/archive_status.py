@@ -8,6 +8,8 @@ from typing import Final
 import msgspec
 
 STATUS_ZNODE: Final = "archive"  # below the database's namespace
+FLUSHED_ZNODE: Final = "flushed"  # the generation and the last segment of the latest flush, with a space between
+WANTED_ZNODE: Final = "base_backup_wanted"  # the time in ms at which a user has last asked for a base backup
 FLUSH_S: Final = 120.0  # more than an agent waits for a fail-over and for the archiving
 
 
@@ -20,6 +22,7 @@ class ArchiveStatus(msgspec.Struct, frozen=True):
     base_backups: int = 0
     waiting_segments: int = 0
     failure: str = ""  # why archiving, a base backup or a recovery fails
+    damage: str = ""  # a sentence if the newest base backup has pages with wrong checksums
 
 
 def utc_text(time_ms: int) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import re
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -12,15 +14,17 @@ from typing import Final
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
-from loggos.fleet.postgres.archive import Archive, BaseBackup
+from loggos.fleet.postgres.archive import SEGMENT_BYTES, Archive, BaseBackup, last_error
 from loggos.fleet.postgres.archive_status import ArchiveStatus, utc_text
 from loggos.fleet.postgres.instance import Instance
-from loggos.fleet.postgres.programs import DatabaseError
+from loggos.fleet.postgres.programs import DatabaseError, find_programs
+from loggos.fleet.postgres.server import Server
 
 DAY_MS: Final = 86_400_000  # between base backups
 RETENTION_DAYS: Final = 7
 STATUS_S: Final = 15
 CATALOG_S: Final = 600  # between two readings of the archive, and so between the attempts at a base backup
+RECHECK_MS: Final = 3_600_000  # between the checks of damaged pages, which a user may have repaired
 LATE_S: Final = 120  # a segment that has waited this long counts as a failure, since a hanging upload reports none
 _ARCHIVER: Final = f"""
 SELECT coalesce(extract(epoch FROM last_archived_time) * 1000, 0)::bigint, waiting,
@@ -28,19 +32,52 @@ SELECT coalesce(extract(epoch FROM last_archived_time) * 1000, 0)::bigint, waiti
 FROM pg_stat_archiver,
      (SELECT count(*) waiting, min(modification) oldest FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready') ready
 """
+# The position up to which the archive must reach, or no row while segments wait.
+_ARCHIVED: Final = f"""
+SELECT pg_current_wal_lsn() - '0/0' AS lsn \\gset
+SELECT :lsn - :lsn % {SEGMENT_BYTES} WHERE NOT EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready')
+"""
 
 logger = logging.getLogger("loggos.fleet.postgres")
 
 
 def status_of(backups: Sequence[BaseBackup]) -> ArchiveStatus:
     """Return what follows from an archive's complete base backups."""
-    return ArchiveStatus(backups[0].end_ms, backups[-1].end_ms, backups[-1].end_ms, len(backups)) if backups else ArchiveStatus()
+    whole = [backup for backup in backups if not backup.defect]
+    if not whole:
+        return ArchiveStatus()
+    last = whole[-1]
+    damage = f"base backup {last.id} has damaged pages, {last.damage}" if last.damage else ""
+    return ArchiveStatus(whole[0].end_ms, last.end_ms, last.end_ms, len(whole), damage=damage)
+
+
+def damaged_pages(server: Server) -> str:
+    """Verify the checksum of every page of a running instance, and say where the first wrong one is. Raises DatabaseError.
+
+    Barman copies files unchecked, and pg_checksums needs a stopped server. So pg_basebackup reads them, and its copy is dropped.
+    """
+    target = ("--target=blackhole",) if server.version >= 15 else ("--pgdata=-", "--format=tar")
+    options = ("--wal-method=none", "--checkpoint=fast", "--no-manifest", "--no-password")
+    command = [str(find_programs(server.version) / "pg_basebackup"), *target, *options]
+    variables = server.libpq() | {"PGOPTIONS": "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"}
+    done = subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False)
+    output = done.stderr.decode(errors="replace")
+    if found := re.search(r'checksum verification failed in file "(?:\./)?(.*?)", block (\d+)', output):
+        return f"the first in {found[1]}, block {found[2]}"
+    if done.returncode:
+        raise DatabaseError(f"the page checksums cannot be verified: {last_error(output)}")
+    return ""
 
 
 class BaseBackups:
-    """Runs beside every instance, and acts while that is the primary. The schedule follows from the archive alone."""
+    """Runs beside every instance, and acts while that is the primary. `wanted` returns when a user last asked for a backup."""
 
-    def __init__(self, instance: Instance, archive: Archive, publish: Callable[[ArchiveStatus], None]) -> None:
+    def __init__(
+        self, instance: Instance, archive: Archive, publish: Callable[[ArchiveStatus], None], wanted: Callable[[], int] = int
+    ) -> None:
+        self._wanted = wanted
+        self._served_ms = 0  # the last such request that was met
+        self._checked_ms = 0
         self._instance = instance
         self._archive = archive
         self._publish = publish
@@ -51,16 +88,20 @@ class BaseBackups:
         """Work in the background until the process ends."""
         threading.Thread(target=self._watch, daemon=True).start()
 
-    def maintain(self, now_ms: int) -> ArchiveStatus:
+    def maintain(self, now_ms: int, wanted_ms: int = 0) -> ArchiveStatus:
         """Take a base backup if one is needed, delete what has expired, and return the result."""
         archive = self._archive
         generation = int(self._instance.scope)
         try:
             backups = archive.backups()
             self._catalog = replace(status_of(backups), failure=self._catalog.failure)
-            own = [backup for backup in backups if backup.generation == generation]
-            if not own or abs(now_ms - own[-1].end_ms) >= DAY_MS or not archive.is_recoverable(generation):
+            if self._needs_backup(self._newest(backups), now_ms, wanted_ms):
                 archive.back_up(generation, self._instance.server.libpq("postgres"))
+                backups = archive.backups()
+            self._served_ms = wanted_ms
+            if (newest := self._newest(backups)) and newest.damage is None:  # so also a generation's first one
+                archive.record(newest, damaged_pages(self._instance.server))
+                self._checked_ms = now_ms
             archive.prune(generation, now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS)
             self._catalog = status_of(archive.backups())
         except (DatabaseError, OSError) as error:
@@ -69,6 +110,21 @@ class BaseBackups:
                 self._due_s = 0.0
             self._catalog = replace(self._catalog, failure=str(error))
         return self._catalog
+
+    def _newest(self, backups: Sequence[BaseBackup]) -> BaseBackup | None:
+        return max((backup for backup in backups if backup.generation == int(self._instance.scope)), default=None)
+
+    def _needs_backup(self, newest: BaseBackup | None, now_ms: int, wanted_ms: int) -> bool:
+        if newest is None or newest.defect or abs(now_ms - newest.end_ms) >= DAY_MS:
+            return True
+        if wanted_ms != self._served_ms and wanted_ms > newest.end_ms - 1_000:  # which is rounded up to a second
+            return True
+        if newest.damage and abs(now_ms - self._checked_ms) >= RECHECK_MS:
+            self._checked_ms = now_ms
+            if not damaged_pages(self._instance.server):
+                return True
+        lsn = int(self._instance.server.sql(_ARCHIVED, database="postgres") or 0)
+        return not self._archive.is_recoverable(newest.generation, lsn)
 
     def _status(self, now_ms: int) -> ArchiveStatus:
         archived_ms, waiting, is_failing = self._instance.server.sql(_ARCHIVER, database="postgres").split("|")
@@ -82,6 +138,7 @@ class BaseBackups:
     def _watch(self) -> None:
         published = None
         worker = threading.Thread()
+        wanted_ms = 0
         while True:
             time.sleep(STATUS_S)
             now_ms = time.time_ns() // 1_000_000
@@ -89,9 +146,13 @@ class BaseBackups:
                 published = None
                 self._due_s = 0.0
                 continue
+            with suppress(KazooException, ValueError):
+                if (latest_ms := self._wanted()) != wanted_ms:
+                    wanted_ms = latest_ms
+                    self._due_s = 0.0
             if time.monotonic() >= self._due_s and not worker.is_alive():
                 self._due_s = time.monotonic() + CATALOG_S
-                worker = threading.Thread(target=self.maintain, args=(now_ms,), daemon=True)
+                worker = threading.Thread(target=self.maintain, args=(now_ms, wanted_ms), daemon=True)
                 worker.start()
                 worker.join(STATUS_S)
             with suppress(DatabaseError, KazooException):  # a database or a cluster that is down is a problem of its own

@@ -75,13 +75,13 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
 
 def _fill(instance: Instance, generation: Generation, archive: Archive, directory: Path) -> Instance:
     """Recover from the database's archive or its source's. Run initdb only if it has never had any data."""
-    backups = archive.backups()
+    backups = archive.sources()
     postgres = instance.postgres
     if backups and backups[-1].generation >= generation.founded:
         return recover(replace(instance, added_modules=()), archive, backups, directory, 0)
     if postgres.restore_from and not generation.founded:
         source = Archive(archive_bucket(postgres.restore_from))
-        return recover(replace(instance, added_modules=()), source, source.backups(), directory, postgres.restore_ms)
+        return recover(replace(instance, added_modules=()), source, source.sources(), directory, postgres.restore_ms)
     if generation.founded:
         raise DatabaseError(
             f"no volume has the data, and /{archive.bucket}/{generation.founded} has no base backup: bring that folder back "

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.fleet.postgres.archive import Archive
-from loggos.fleet.postgres.archive_status import STATUS_ZNODE
+from loggos.fleet.postgres.archive_status import STATUS_ZNODE, WANTED_ZNODE
 from loggos.fleet.postgres.base_backups import BaseBackups
 from loggos.fleet.postgres.bootstrap import checked, ensure_data
 from loggos.fleet.postgres.configuration import local_configuration, shared_configuration
@@ -34,6 +34,7 @@ from loggos.fleet.postgres.postmaster import remove_stale_lock
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.rules import version_change_problem
 from loggos.fleet.postgres.upkeep import Upkeep
+from loggos.fleet.postgres.uploader import Uploader
 from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import Profile, load_profile
 
@@ -52,13 +53,16 @@ def main() -> int:
     _discard_partial_clone(instance.data)
     remove_stale_lock(instance.data)
     publish = partial(_publish_value, instance.namespace, profile)
+    archive = Archive(archive_bucket(instance.name))
+    Uploader(archive).start()
     with connected(profile) as zookeeper:
         instance = _with_version(instance, zookeeper)
         instance = checked(_with_version(ensure_data(instance, zookeeper, publish), zookeeper))
         _publish(instance, zookeeper)
-    BaseBackups(instance, Archive(archive_bucket(instance.name)), partial(publish, STATUS_ZNODE)).start()
-    upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
-    return _supervise(instance, upkeep, _start_patroni(instance, profile))
+        wanted = partial(_read, zookeeper, f"{instance.namespace}/{WANTED_ZNODE}")
+        BaseBackups(instance, archive, partial(publish, STATUS_ZNODE), lambda: int(wanted() or 0)).start()
+        upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
+        return _supervise(instance, upkeep, _start_patroni(instance, profile))
 
 
 @contextmanager

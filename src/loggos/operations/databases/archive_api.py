@@ -15,15 +15,15 @@ from msgspec.structs import replace
 from loggos.base.errors import InputError, LoggosError
 from loggos.fleet.api.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
-from loggos.fleet.postgres.archive import is_recoverable, reaches
-from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus, utc_text
+from loggos.fleet.postgres.archive import Contents, reaches
+from loggos.fleet.postgres.archive_status import FLUSHED_ZNODE, STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.postgres.rules import version_change_problem
 from loggos.fleet.table_rows import VolumeState
 from loggos.fleet.validation import NAME_RULE, is_name
 from loggos.fleet.workloads import WorkloadSpec, scoped
 from loggos.node.api import ApiError, Arguments, Call, Route
-from loggos.operations.databases.znodes import data_version, published, with_znodes
+from loggos.operations.databases.znodes import data_version, publish, published, with_znodes
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -36,10 +36,13 @@ T = TypeVar("T")
 FAIL_OVER_S: Final = 40  # how long a flush waits for a primary
 ARCHIVING_S: Final = 60  # and then for the archiver, which pauses that long after failures
 GAP_PAUSE_S: Final = 10  # between the attempts while a base backup is awaited, for each may cost a WAL segment
-_GAP: Final = "its archive has a gap, which stops a recovery until the next base backup"
+_GAP: Final = "its archive has a gap or lacks a whole base backup, which stops a recovery until the next base backup"
 _LATE: Final = f"its WAL was not archived within {ARCHIVING_S} s"
+# It returns the generation, the last complete segment, and a position in that segment.
 _FLUSH: Final = f"""
-DO $$ DECLARE switched text := pg_walfile_name(pg_switch_wal()) || '.ready';
+SELECT current_setting('cluster_name'), set_config('loggos.switched', pg_walfile_name(lsn), false), lsn - '0/0'
+FROM (SELECT pg_switch_wal() - 1 AS lsn) AS switch;
+DO $$ DECLARE switched text := current_setting('loggos.switched') || '.ready';
 BEGIN
     WHILE clock_timestamp() < now() + interval '{ARCHIVING_S} s' LOOP
         IF NOT EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' AND name <= switched) THEN RETURN; END IF;
@@ -86,6 +89,7 @@ class ArchiveApi:
         self._agent = agent
         self._databases = databases
         self._store = store
+        self._verified: dict[str, set[tuple[str, int]]] = {}  # by database; see Contents
         self.routes: Routes = {
             "db.archive": Route(FleetRight.VIEW, Named, lambda _, named: self.status(named.name)),
             "db.flush": Route(FleetRight.SUBMIT, Named, lambda _, named: self._complete(named.name)),
@@ -128,9 +132,10 @@ class ArchiveApi:
                     server = await self._databases.server(task)
                     if await asyncio.to_thread(server.is_primary):
                         server = dataclasses.replace(server, version=await data_version(self._agent, name))
-                        await asyncio.to_thread(server.sql, _FLUSH, ARCHIVING_S + 10, "postgres")
-                        generation = await asyncio.to_thread(server.sql, "SHOW cluster_name", database="postgres")
-                        if await self._is_recoverable(name, int(generation)):
+                        flushed = await asyncio.to_thread(server.sql, _FLUSH, ARCHIVING_S + 10, "postgres")
+                        generation, segment, lsn = flushed.split("|")
+                        await publish(self._agent, name, FLUSHED_ZNODE, f"{generation} {segment}".encode())
+                        if await self._is_recoverable(name, int(generation), int(lsn)):
                             return
                         failure, reason = _GapError, _GAP
                 except (LoggosError, OSError) as error:
@@ -161,17 +166,24 @@ class ArchiveApi:
         if not self._has_volumes(name):
             remedy = f"save what is left with `loggos db restore`, and then run `loggos db delete-archive {name}`"
         if not await self._is_recoverable(name, generation):
-            raise _GapError(f"it is stopped, and its archive has a gap: {remedy}", 409)
+            raise _GapError(f"it is stopped, and its archive has a gap or lacks a whole base backup: {remedy}", 409)
         lsn = msgspec.json.decode(await published(self._agent, name, f"{generation}/status") or b"{}").get("optime", 0)
         if not await self._with_files(lambda files: reaches(files.keys_below(archive_bucket(name), str(generation)), lsn)):
             raise ApiError(f"it is stopped, and its last WAL was not archived: {remedy}", 409)
 
-    async def _is_recoverable(self, name: str, generation: int) -> bool:
+    async def _is_recoverable(self, name: str, generation: int, lsn: int = 0) -> bool:
         """Check the archive itself, because a promoted standby knows nothing of the segments from before it was cloned."""
         bucket = archive_bucket(name)
-        return await self._with_files(
-            lambda files: is_recoverable(files.keys_below(bucket, str(generation)), partial(files.read_object, bucket))
-        )
+
+        def judge(files: StoredArchives) -> bool:
+            verified = set(self._verified.get(name, ()))  # another call may be running
+            try:
+                sizes = files.keys_below(bucket, str(generation))
+                return Contents(sizes, partial(files.read_object, bucket), verified).is_recoverable(lsn)
+            finally:
+                self._verified[name] = verified
+
+        return await self._with_files(judge)
 
     async def _plan_restore(self, call: Call, asked: Restoring) -> RestorePlan:
         source = self._spec(asked.name)
@@ -212,6 +224,7 @@ class ArchiveApi:
         # In this order, an interrupted deletion can be repeated.
         await with_znodes(self._agent, lambda znodes: znodes.delete(namespace_of(name), recursive=True))
         await self._with_files(lambda files: files.delete_bucket(archive_bucket(name)))
+        self._verified.pop(name, None)
         self._agent.access.record_administration(call.principal, "delete archive", call.client, database=name)
 
     def _spec(self, name: str) -> WorkloadSpec:

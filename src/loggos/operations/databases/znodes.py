@@ -33,6 +33,12 @@ async def published(agent: Agent, name: str, znode: str) -> bytes:
     return await read_znode(agent, f"{namespace_of(name)}/{znode}")
 
 
+async def publish(agent: Agent, name: str, znode: str, data: bytes) -> None:
+    """Write a znode below a database's namespace. Raises ApiError."""
+    path = f"{namespace_of(name)}/{znode}"
+    await with_znodes(agent, lambda znodes: znodes.set(path, data) if znodes.exists(path) else znodes.create(path, data))
+
+
 async def data_version(agent: Agent, name: str) -> int:
     """Return the major version of a database's data, or 0 before its first instance starts. Raises ApiError."""
     return int(await published(agent, name, VERSION_ZNODE) or 0)

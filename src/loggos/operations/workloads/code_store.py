@@ -148,19 +148,19 @@ class StoredArchives:
         """Return whether a bucket exists."""
         return self._reader.look(f"/{name}") is not None
 
-    def keys_below(self, bucket: str, folder: str) -> list[str]:
-        """Return the keys of a bucket's objects in a folder and its subfolders."""
-        keys = []
+    def keys_below(self, bucket: str, folder: str) -> dict[str, int]:
+        """Return the keys of a bucket's objects in a folder and its subfolders, with their sizes."""
+        sizes: dict[str, int] = {}
         for path, status in self._reader.listing(f"/{bucket}/{folder}"):
             key = path.removeprefix(f"/{bucket}/")
-            keys += self.keys_below(bucket, key) if status["type"] == "DIRECTORY" else [key]
-        return keys
+            sizes |= self.keys_below(bucket, key) if status["type"] == "DIRECTORY" else {key: status["length"]}
+        return sizes
 
-    def read_object(self, bucket: str, key: str) -> bytes:
-        """Return the content of a small object."""
+    def read_object(self, bucket: str, key: str, start: int = 0) -> bytes:
+        """Return the content of an object from `start` on, which must be small."""
         path = f"/{bucket}/{key}"
         status = self._reader.versioned_status(path)
-        return b"".join(self._reader.read(path, status, 0, status["length"]))
+        return b"".join(self._reader.read(path, status, start, status["length"]))
 
     def delete_bucket(self, name: str) -> None:
         """Delete a bucket with all of its objects."""

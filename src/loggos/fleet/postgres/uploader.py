@@ -1,0 +1,82 @@
+"""Archives an instance's WAL from a thread of its launcher, in Barman's layout.
+
+Barman's own command starts Python with boto3 for each segment, which takes more CPU than PostgreSQL needs to fill one. Here
+`archive_command` only names the file on a socket. It succeeds once the archive has confirmed that it stores the file.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+import threading
+import time
+import zlib
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from loggos.fleet.postgres.archive import UPLOAD_SOCKET, Archive
+
+UPLOADS: Final = 3  # at once. With one, a bulk load that waits for nothing outruns the archive
+STANDBY_WAIT_S: Final = 3.0  # for the primary's upload of the same segment
+POLL_S: Final = 0.3
+
+
+class Uploader:
+    """Serves the `archive_command` of `Archive.settings`."""
+
+    def __init__(self, archive: Archive) -> None:
+        self._archive = archive
+        self._pool = ThreadPoolExecutor(UPLOADS)
+        self._uploads: dict[tuple[str, Path], Future[None]] = {}
+        self._s3: Any = None
+
+    def start(self) -> None:
+        """Listen in the working directory until the process ends."""
+        Path(UPLOAD_SOCKET).unlink(missing_ok=True)
+        listener = socket.socket(socket.AF_UNIX)
+        listener.bind(UPLOAD_SOCKET)
+        listener.listen()
+        threading.Thread(target=self._serve, args=(listener,), daemon=True).start()
+
+    def _serve(self, listener: socket.socket) -> None:
+        while True:
+            with suppress(OSError), listener.accept()[0] as connection:
+                generation, _, path = os.fsdecode(connection.recv(8_192)).partition(" ")
+                try:
+                    self.store(generation, Path(path))
+                    connection.sendall(b"ok")
+                except Exception as error:  # PostgreSQL logs it, and tries again
+                    self._s3 = None  # the cluster's CA may have changed
+                    self._uploads = {}
+                    connection.sendall(f"the archive /{self._archive.bucket} has not stored {path}: {error}".encode())
+
+    def store(self, generation: str, path: Path) -> None:
+        """Return once the archive has a WAL file, and begin with the segments that PostgreSQL will ask for next."""
+        self._s3 = self._s3 or self._archive.connect(attempts=1)
+        ready = sorted(each.stem for each in path.parent.glob(f"archive_status/{'?' * 24}.ready") if each.stem > path.name)
+        wanted = [(generation, path.with_name(name)) for name in (path.name, *ready[: UPLOADS - 1])]
+        self._uploads = {each: self._uploads.get(each) or self._pool.submit(self._upload, self._s3, *each) for each in wanted}
+        self._uploads.pop(wanted[0]).result()
+
+    def _upload(self, s3: Any, generation: str, path: Path) -> None:
+        import cramjam  # Barman's dependency, whose gzip takes half the time of zlib's
+
+        folder = "" if path.suffix else f"{path.name[:16]}/"
+        key = f"{generation}/wals/{folder}{path.name}.gz"
+        content = path.read_bytes()
+        trailer = struct.pack("<II", zlib.crc32(content), len(content))  # of its gzip file (RFC 1952)
+        is_standby = (path.parent.parent / "standby.signal").exists()
+        deadline_s = time.monotonic() + STANDBY_WAIT_S * is_standby
+        while self._trailer(s3, key) != trailer:
+            if time.monotonic() >= deadline_s:
+                s3.put_object(Bucket=self._archive.bucket, Key=key, Body=bytes(cramjam.gzip.compress(content, level=1)))
+                return
+            time.sleep(POLL_S)
+
+    def _trailer(self, s3: Any, key: str) -> bytes:
+        with suppress(s3.exceptions.ClientError):
+            return bytes(s3.get_object(Bucket=self._archive.bucket, Key=key, Range="bytes=-8")["Body"].read())
+        return b""
