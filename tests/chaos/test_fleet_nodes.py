@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from loggos.fleet.fleet_file.proxy import default_proxy
+from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.runner.settings import RunnerSettings
 from loggos.fleet.workloads import Kind, LabelConstraint
 from loggos.host.processes import child_environment

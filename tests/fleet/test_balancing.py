@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 import loggos
 from loggos.balance import Pool
-from loggos.fleet.fleet_file.proxy import default_proxy
+from loggos.fleet.proxy.table import default_proxy
 from tests.balance.proxy.test_command import write_certificate
 from tests.fleet.running import DEADLINE_S, running_fleet, service
 from tests.waiting import wait_for

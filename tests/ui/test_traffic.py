@@ -7,7 +7,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from loggos.fleet.fleet_file.proxy import default_proxy
+from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.workloads import Objective
 from tests.fleet.running import DEADLINE_S, service
 from tests.ui.browser import MARKUP

@@ -4,6 +4,7 @@ What users ask for:
 
     fleet_file/        reads a fleet file into the records of workloads.py
     code/, images/     pack a folder and build its environment; unpack an OCI image
+    managed/           the interface of the services that Loggos operates itself, such as postgres/ and proxy/
     export/            writes the same workloads as Kubernetes manifests
 
 What the cluster decides, without I/O:

@@ -9,9 +9,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.fleet.applications import INSTALLER_PREFIX, VARIABLE, Application, AppRelease, ReleaseState, is_released, prefix_of
+from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.table_rows import RunState
 from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import PROXY, RELEASE, SecretRef, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
 
 _SEEN_BY_COMMAND: Final = attrgetter("command", "code", "image", "build", "environment", "secrets", "roles", "uses")
 
@@ -73,7 +74,7 @@ def left_out(tables: FleetTables, application: str, names: Iterable[str]) -> lis
 
 def owned_names(specs: Iterable[WorkloadSpec]) -> dict[str, str]:
     """Return the names that a project owns by applying `specs`, each with one of its workloads. All projects share the proxy."""
-    return {prefix_of(spec.application) or spec.name: spec.name for spec in specs if spec.name != PROXY}
+    return {prefix_of(spec.application) or spec.name: spec.name for spec in specs if spec.name not in BUILT_IN}
 
 
 def owners_term(tables: FleetTables, specs: Iterable[WorkloadSpec]) -> int:

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.proxy.service import proxy_options
 from loggos.fleet.workloads import Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
@@ -59,7 +60,7 @@ def later_setting(spec: WorkloadSpec) -> str:
     """Return the fleet file's key for a setting that needs SPEC_LEVEL, or ""."""
     if any(route.path or route.port for route in map(split_route, spec.routes)):
         return "route"
-    if options := spec.proxy_options:
+    if options := proxy_options(spec):
         return next(iter(options))
     field = next(_later_fields("", msgspec.to_builtins(spec)), "")
     return _KEYS.get(field, field)

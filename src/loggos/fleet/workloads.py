@@ -14,15 +14,6 @@ from loggos.base.table import Record
 
 REMOVED_SUFFIX: Final = " (removed)"  # follows the name of a removed user in the revisions that borrowed its rights
 PROXY: Final = "proxy"  # the built-in service that runs `loggos proxy` on every node
-PROXY_COMMAND: Final = ("loggos", "proxy")
-PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `loggos proxy`
-    "all_interfaces": "LOGGOS_PROXY_ALL_INTERFACES",
-    "trusted_proxies": "LOGGOS_PROXY_TRUSTED",
-    "header_timeout": "LOGGOS_PROXY_HEADER_TIMEOUT",
-    "idle_timeout": "LOGGOS_PROXY_IDLE_TIMEOUT",
-    "upload_disk": "LOGGOS_PROXY_UPLOAD_DISK",
-    "access_log": "LOGGOS_PROXY_ACCESS_LOG",
-}
 TRIAL: Final = "trial-of-node-{node}"  # the task that ends an installation or a restart; it is stopped unless it has failed
 RELEASE: Final = "release"  # within an application, the task that runs its release command
 DEFAULT_QUEUE: Final = "default"
@@ -261,12 +252,6 @@ class WorkloadSpec(Record, frozen=True):
     def acts_as(self) -> str:
         """The workload whose identity its tasks have."""
         return self.session.workload if self.session else self.name
-
-    @property
-    def proxy_options(self) -> dict[str, str]:
-        """The values of the proxy's `PROXY_VARIABLES`, by key."""
-        variables = dict(self.environment if self.name == PROXY else ())
-        return {key: variables[name] for key, name in PROXY_VARIABLES.items() if name in variables}
 
     @property
     def borrows_rights(self) -> bool:

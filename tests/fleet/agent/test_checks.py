@@ -7,8 +7,9 @@ import pytest
 
 from loggos.fleet.agent.probes import Check, NetworkProbe, checks_of
 from loggos.fleet.agent.trial import Tally
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.trials import Sample, is_doubtful, traffic_failure
-from loggos.fleet.workloads import PROXY, ProxyTls
+from loggos.fleet.workloads import ProxyTls
 from loggos.protocols.service_watch import Outcomes
 from tests.fleet.machine.world import World, service
 

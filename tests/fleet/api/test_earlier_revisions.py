@@ -1,7 +1,8 @@
 """Which of a workload's stored revisions the API goes back to."""
 
 from loggos.fleet.commands import SetSecret, Stop
-from loggos.fleet.workloads import PROXY, SecretRef
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.workloads import SecretRef
 from tests.fleet.api.test_lent_rights import call, submitter
 from tests.fleet.machine.world import World, service
 

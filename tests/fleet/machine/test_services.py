@@ -15,8 +15,9 @@ from loggos.fleet.bounds import BACKOFF_MAX_MS
 from loggos.fleet.commands import Adopt, Apply, Explain, Report, Revert, Scale, SetSecret, Stop
 from loggos.fleet.controller.commands import Lose
 from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.table_rows import Cause, RolloutState, TaskState
-from loggos.fleet.workloads import PROXY, Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
+from loggos.fleet.workloads import Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
 from tests.fleet.machine.world import OFFER, TIMING, WALL_MS, Host, World, service
 
 

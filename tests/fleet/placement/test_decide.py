@@ -8,8 +8,9 @@ from msgspec.structs import replace
 from loggos.fleet.commands import Evict, Place
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.node_loss import NodeLoss, fit_without_each_node
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.table_rows import TaskState
-from loggos.fleet.workloads import PROXY, Kind, LabelConstraint, QueueSpec
+from loggos.fleet.workloads import Kind, LabelConstraint, QueueSpec
 from tests.fleet.placement.board import Board
 
 

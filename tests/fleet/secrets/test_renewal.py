@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.app.services.fleet import FleetNodeService
-from loggos.fleet.fleet_file.proxy import default_proxy
+from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.fleet.surroundings import Outdated, Surroundings
 from loggos.fleet.workloads import READY_TCP, Kind, SecretRef

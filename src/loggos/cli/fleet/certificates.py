@@ -16,7 +16,8 @@ from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.workloads import PROXY, WorkloadSpec
+from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.workloads import WorkloadSpec
 from loggos.operations.certificates.views import CertificateList, CertificateView
 from loggos.protocols.proxy_certificates import HTTPS_PORT
 
@@ -74,7 +75,7 @@ def _cells(view: CertificateView) -> list[str]:
 def show_certificates(api: FleetClient, specs: Sequence[WorkloadSpec], *, is_dry_run: bool) -> None:
     """Print what happens to the certificates of a file's hosts, or of all hosts if it has [proxy] but no routes."""
     routes = [route for spec in specs for route in spec.proxied]
-    proxy = next((spec for spec in specs if spec.name == PROXY), None)
+    proxy = proxy_among(specs)
     if not routes and proxy is None:
         return
     with suppress(LoggosError):  # An agent of an earlier release lacks the route, and the file has been applied regardless.

@@ -24,7 +24,8 @@ from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Applied, Details, Status, Submission
-from loggos.fleet.workloads import PROXY, RELEASE, Image, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, Opt
 from loggos.cli.options import SECONDS, as_typed
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.fleet.api.views import Finding, Listing, Status
-from loggos.fleet.workloads import PROXY
+from loggos.fleet.managed.registry import BUILT_IN
 from loggos.operations.workloads.logs import last_lines
 
 GOOD: Final = ("ready", "succeeded", "scheduled")
@@ -126,7 +126,8 @@ def _has_settled(status: Status) -> bool:
 def require_success(statuses: Sequence[Status], revisions: Mapping[str, int]) -> None:
     """Raise CommandError unless each workload is ready, or has succeeded, in the revision that it should have."""
     verdicts = {status.name: _verdict(status, revisions[status.name]) for status in statuses}
-    verdicts |= {name: "was removed" for name in revisions if name not in verdicts and name != PROXY}  # which may be hidden
+    # A built-in service may be hidden from the user.
+    verdicts |= {name: "was removed" for name in revisions if name not in verdicts and name not in BUILT_IN}
     if problems := [f"{name} {verdict}" for name, verdict in verdicts.items() if verdict]:
         sys.stdout.flush()
         for problem in problems[:-1]:

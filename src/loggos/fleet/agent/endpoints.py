@@ -27,10 +27,12 @@ from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.bounds import WORKLOADS_MAX
 from loggos.fleet.buckets import bucket_listings
 from loggos.fleet.commands import Release
+from loggos.fleet.managed.registry import built_in
 from loggos.fleet.measure.shifts import Shifts
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.route_owners import claims, site_of, site_owners
 from loggos.fleet.table_rows import Task, TaskState, Workload
-from loggos.fleet.workloads import PROXY, Kind, WorkloadSpec
+from loggos.fleet.workloads import Kind, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.registrations.state_machine import Location
 from loggos.protocols.service_watch import WAIT_MS_MAX, WATCH_ROUTE, Listing, Outcomes, Replica, ServiceListing, Traffic
@@ -322,7 +324,7 @@ class Endpoints:
 
 def _with_trusted_traffic(call: Watch, caller: Principal) -> Watch:
     """Return a call without the traffic that its caller may not report. The autoscaler acts on it, so reporting is scaling."""
-    if caller.name == PROXY + WORKLOAD_SUFFIX:
+    if caller.name.endswith(WORKLOAD_SUFFIX) and built_in(caller.name.removesuffix(WORKLOAD_SUFFIX)).serves_routes:
         return call
     return replace(call, traffic={name: each for name, each in call.traffic.items() if allows(caller, FleetRight.SUBMIT, name)})
 

@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, PROXY_ACCOUNT, TASKS_ACCOUNT
+from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, TASKS_ACCOUNT
 from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import PROXY, PROXY_COMMAND, Kind, WorkloadSpec
+from loggos.fleet.workloads import Kind, WorkloadSpec
 
 WARNINGS_PER_LEASE: Final = 15  # an exclusive task gets its stop signal this fraction of its lease before it is killed
 
@@ -35,13 +35,14 @@ def account_of(spec: WorkloadSpec) -> str:
         return APPLICATION_PREFIX + spec.name + suffix
     if spec.application:
         return APPLICATION_PREFIX + spec.application
-    return PROXY_ACCOUNT if spec.acts_as == PROXY else TASKS_ACCOUNT
+    return spec.acts_as if spec.acts_as in BUILT_IN else TASKS_ACCOUNT
 
 
 def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: Mapping[str, str], proxy_port: int) -> Launch:
     """Return the launch of one of `count` tasks, without a lease. `node_environment` is common to all tasks of the node."""
     is_service = spec.kind is Kind.SERVICE
-    port = spec.port or (proxy_port if spec.name == PROXY else 0)
+    managed = managed_of(spec)
+    port = spec.port or (proxy_port if managed.has_node_port else 0)
     own = {
         "LOGGOS_TASK": str(task.id),
         "LOGGOS_TASK_NUMBER": str(task.number),
@@ -49,8 +50,8 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         "LOGGOS_WORKLOAD": spec.acts_as,
         "LOGGOS_TOKEN": str(task.token),
     }
-    if spec.name == PROXY:
-        own["LOGGOS_PROXY_MEMORY"] = str(spec.resources.memory_mib)
+    if managed.memory_variable:
+        own[managed.memory_variable] = str(spec.resources.memory_mib)
     if spec.session is not None and spec.session.term:
         own["TERM"] = spec.session.term
     if spec.volumes:
@@ -69,7 +70,7 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         processes_max=spec.resources.processes_max,
         cpu_limit_milli=spec.resources.cpu_limit_milli,
         disk_mib=spec.resources.disk_mib,
-        watchdog_ms=HANG_MS if (spec.name, spec.command) == (PROXY, PROXY_COMMAND) else 0,
+        watchdog_ms=HANG_MS if managed.own_command and spec.command == managed.own_command else 0,
         stop_ms=spec.timing.stop_ms,
         stop_signal=spec.stop_signal,
         environment={"PYTHONUNBUFFERED": "1", **node_environment, **dict(spec.environment), **own},

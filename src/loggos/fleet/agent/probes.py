@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from loggos.base.addresses import join_address
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.uses import split_check
-from loggos.fleet.workloads import PROXY, READY_TCP
+from loggos.fleet.workloads import READY_TCP
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.routes import ANY_HOST, Route, split_route
 

@@ -10,12 +10,14 @@ import msgspec
 
 from loggos.fleet.api.calls import FleetRight, Routes, allows, require
 from loggos.fleet.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.fleet_file.proxy import default_proxy
 from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.impact.inputs import ClusterState, Member
+from loggos.fleet.managed.registry import BUILT_IN, built_in
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.validation import queue_problem, spec_problem
-from loggos.fleet.workloads import PROXY, QueueSpec, WorkloadSpec
+from loggos.fleet.workloads import QueueSpec, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.membership.nodes import current_nodes
 
@@ -51,7 +53,7 @@ class FitApi:
             fit = await asyncio.to_thread(release_fit, state, specs, proposal.queues, proposal.changed)
         if all(allows(call.principal, FleetRight.VIEW, workload.name) for workload in machine.workloads):
             return msgspec.structs.replace(fit, may_view_all=True)
-        return masked(fit, lambda name: name == PROXY or allows(call.principal, FleetRight.VIEW, name))
+        return masked(fit, lambda name: name in BUILT_IN or allows(call.principal, FleetRight.VIEW, name))
 
     def _check(self, call: Call, proposal: Proposal) -> None:
         for spec in proposal.specs:
@@ -66,7 +68,7 @@ class FitApi:
 
 def with_proxy(tables: Tables, specs: Sequence[WorkloadSpec]) -> tuple[WorkloadSpec, ...]:
     """Return the specifications with that of the proxy, if applying them would start it."""
-    has_proxy = any(task.workload == PROXY for task in tables.tasks) or any(spec.name == PROXY for spec in specs)
+    has_proxy = any(built_in(task.workload).serves_routes for task in tables.tasks) or proxy_among(specs)
     return tuple(specs) if has_proxy or not any(spec.proxied for spec in specs) else (*specs, default_proxy())
 
 

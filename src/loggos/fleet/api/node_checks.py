@@ -18,9 +18,9 @@ from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.references import reference_warnings
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.history.recorder import ask_all
-from loggos.fleet.managed.registry import is_database, managed_of
+from loggos.fleet.managed.registry import built_in, is_database, managed_of
 from loggos.fleet.spec_levels import SPEC_LEVEL, later_setting
-from loggos.fleet.workloads import PROXY, WorkloadSpec
+from loggos.fleet.workloads import WorkloadSpec
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class NodeChecks:
         if refusals := [each for spec in specs for each in (*_taken_ports(spec, nodes), *unsupported(spec, runner, proxy))]:
             return Submission(refusals=tuple(refusals))
         submission: Submission = await route.handler(call, arguments)
-        replaces_proxy = any(each.name == PROXY and each.action == "updated" for each in submission.workloads)
+        replaces_proxy = any(built_in(each.name).serves_routes and each.action == "updated" for each in submission.workloads)
         unknown = [] if submission.refusals else reference_warnings(agent.machine, arguments.specs)
         return replace(submission, warnings=(*_warnings(specs, runner, "" if replaces_proxy else proxy), *unknown))
 

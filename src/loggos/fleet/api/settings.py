@@ -12,6 +12,7 @@ from loggos.fleet.api.views import Difference
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.objectives.goal import goal_of
+from loggos.fleet.proxy.service import proxy_options
 from loggos.fleet.workloads import Kind, Signal, VolumeSpec, WorkloadSpec
 
 _UNITS: Final = {Signal.CPU: "cores", Signal.REQUESTS: "requests in flight", Signal.LAG: "records of lag"}
@@ -61,7 +62,7 @@ def settings_of(spec: WorkloadSpec, next_run: str = "") -> Iterator[tuple[str, s
     yield "max body", f"{spec.body_bytes_max:,} bytes" if spec.body_bytes_max else ""
     yield "request timeout", _seconds(spec.silence_ms)
     yield "uploads", "not buffered" if spec.streams_uploads else ""
-    yield from ((key.replace("_", " "), value + _OPTION_UNITS.get(key, "")) for key, value in spec.proxy_options.items())
+    yield from ((key.replace("_", " "), value + _OPTION_UNITS.get(key, "")) for key, value in proxy_options(spec).items())
     yield "schedule", f"{spec.cron} ({spec.zone or 'UTC'})" if spec.cron else ""
     yield "next run", next_run
     yield "variables", ", ".join(name for name, _ in spec.environment)

@@ -30,15 +30,18 @@ from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
 from loggos.fleet.applications import APPLICATIONS_LEVEL, Deploy, Project, is_release_command, is_released, prefix_of, scope_of
 from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
-from loggos.fleet.fleet_file.proxy import default_proxy
 from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.handlers.workloads import RejectedKeyError
+from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.projects import is_same_project, merged
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.release_rules import left_out, needs_command, owned_names, owners_term
 from loggos.fleet.route_owners import site_owners
 from loggos.fleet.spec_levels import needed_level
 from loggos.fleet.table_rows import Workload
-from loggos.fleet.workloads import PROXY, Kind, QueueSpec, SecretRef, WorkloadSpec
+from loggos.fleet.workloads import Kind, QueueSpec, SecretRef, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 
@@ -209,7 +212,7 @@ class WorkloadApi:
         except RejectedKeyError as error:
             if all(spec.name != error.workload for spec in specs):  # the proxy that was added
                 raise
-            key = "" if (error.workload, error.key) == (PROXY, "secrets") else error.key  # its keys are certificate and key
+            key = "" if error.workload in BUILT_IN and error.key == "secrets" else error.key  # other keys name its secrets
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
         submission = self._outlook(stored, user)
         given = stored[: len(specs)]
@@ -272,7 +275,7 @@ class WorkloadApi:
 
     def _missing_proxy(self, specs: tuple[WorkloadSpec, ...]) -> list[WorkloadSpec]:
         """Return the proxy if these services need one and none runs. That takes no right, since the caller cannot shape it."""
-        if not any(spec.proxied for spec in specs) or any(spec.name == PROXY for spec in specs):
+        if not any(spec.proxied for spec in specs) or proxy_among(specs):
             return []
         proxy = self._context.machine.workloads.get(PROXY)
         if proxy is None or proxy.is_removed:

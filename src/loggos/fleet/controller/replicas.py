@@ -22,8 +22,8 @@ from enum import Enum, auto
 from typing import Final
 
 from loggos.fleet.controller.step import Step
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.table_rows import Task, TaskState
-from loggos.fleet.workloads import PROXY
 
 REPLACED: Final = "replaced by revision"  # begins the reason for which an outdated replica is stopped
 FINISHING_AFTER_MS: Final = 3_000  # a replica that takes longer to stop is taken to be finishing a job
@@ -114,7 +114,7 @@ class Replicas:
 
     def _is_finishing(self, task: Task) -> bool:
         step = self._step
-        runs_alone = step.spec.is_exclusive or step.machine.spec_of(task).is_exclusive or step.spec.name == PROXY
+        runs_alone = step.spec.is_exclusive or step.machine.spec_of(task).is_exclusive or managed_of(step.spec).has_node_port
         # A stopping replica still holds its room. If the rollout continued while a successor is pending, `make_room` could end a
         # second replica for it.
         if task.state is not TaskState.STOPPING or runs_alone or task.volumes or self._needs_room:

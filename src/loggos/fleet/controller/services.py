@@ -24,9 +24,9 @@ from loggos.fleet.controller.replicas import Replicas, State
 from loggos.fleet.controller.rollout_failures import RESTARTS_MAX, start_failure
 from loggos.fleet.controller.rollouts import RolloutPlanner
 from loggos.fleet.controller.step import Step
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.room import Room
 from loggos.fleet.table_rows import Condition, FleetNode, Task, TaskState
-from loggos.fleet.workloads import PROXY
 
 SHUTDOWN_WAIT_MS: Final = 20_000  # for a successor; it leaves 10 s of the runner's HANDOVER_MS for requests to finish
 MAINTENANCE_BUILD_MS: Final = 60_000  # for a successor's environment, on top of its `start_ms`
@@ -123,7 +123,7 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         covered = {task.wanted_node for task in replicas.good} | {task.node for task in (*outdated, *unattended)}
         if lacking := [node for node in nodes if node not in covered]:
             # A proxy's port is its node's and not its specification's, so the scheduler would not make it wait for that port.
-            closing = {task.node for task in step.tasks if step.spec.name == PROXY}
+            closing = {task.node for task in step.tasks} if managed_of(step.spec).has_node_port else set()
             if self.may_create(step):
                 step.create([NewTask(wanted_node=node) for node in lacking if node not in closing])
         elif not step.commands and replicas.is_settled:
@@ -172,7 +172,7 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         task = next((each for each in outdated if each.node in waiting), outdated[0])
         if task.node in waiting:
             self.make_room(step, replicas, [task], [nodes[task.node]])
-        elif step.spec.name != PROXY:
+        elif not managed_of(step.spec).has_node_port:
             if self.may_create(step):
                 step.create([NewTask(replaces=task.id, wanted_node=task.node)])
         elif step.fits(step.spec, [nodes[task.node]], without=task):

@@ -19,8 +19,8 @@ from loggos.fleet.export.pods import pod_template, seconds
 from loggos.fleet.export.yaml_text import to_yaml
 from loggos.fleet.fleet_file.reader import FleetFile, Source
 from loggos.fleet.fleet_file.values import shown
-from loggos.fleet.managed.registry import is_database, managed_of
-from loggos.fleet.workloads import PROXY, WorkloadSpec
+from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
+from loggos.fleet.workloads import WorkloadSpec
 from loggos.lib.tabular.text import describe_error
 
 MANIFESTS_NAME: Final = "kubernetes.yaml"
@@ -63,13 +63,13 @@ def export(file: FleetFile, folder: Path, image: str = "") -> Bundle:
     named = _IMAGE.fullmatch(image or object_name(file.application or file.path.resolve().parent.name.lower()))
     if named is None:
         raise InputError(f"{shown(image)} is not the name of an image: write it like registry.example.org/shop:1")
-    has_tls = any(spec.name == PROXY and (spec.secrets or spec.tls) for spec in file.specs)
+    has_tls = any(managed_of(spec).serves_routes and (spec.secrets or spec.tls) for spec in file.specs)
     files: dict[str, str] = {}
     commands: list[str] = []
     images: dict[Source, str] = {}
     documents: list[str] = []
     release: list[str] = []
-    with_pods = [spec for spec in file.specs if spec.name != PROXY and not is_database(spec)]
+    with_pods = [spec for spec in file.specs if managed_of(spec) is UNMANAGED]
     for spec in sorted(with_pods, key=lambda each: bool(each.volumes)):  # so that the first image is not that of a store
         source = file.sources[spec.name]
         if source.reference is not None:

@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 from loggos.fleet.applications import is_release_command
 from loggos.fleet.code.archive import LOCK_NAME
 from loggos.fleet.export import dialect
-from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, TLS_SECRET, WINDOW_S_MAX
+from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, WINDOW_S_MAX
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
 from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.fleet_file.values import shown
-from loggos.fleet.managed.registry import is_database, managed_of
+from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.uses import REFERENCE, variable_prefix
-from loggos.fleet.workloads import PROXY, Kind, Signal, WorkloadSpec
+from loggos.fleet.workloads import Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
 _WITHOUT_COUNTERPART: Final = {
@@ -67,7 +67,7 @@ def differences(file: FleetFile) -> list[Difference]:
         if file.sources[spec.name].reference and spec.ready and not (spec.image_port or spec.port):
             what = "the exposed port is not mapped: unless the image listens on $PORT, set image_port and export again"
             found.append(Difference(file.locate(spec.name, "image"), f"{spec.name}: {what}."))
-        for key, what in _of_proxy(spec) if spec.name == PROXY else _of_workload(file, spec):
+        for key, what in _of_workload(file, spec):
             found.append(Difference(file.locate(spec.name, key), f"{spec.name}: {what}."))
     for queue in file.queues:
         found.append(Difference(file.locate_queue(queue.name), f"The queue {queue.name} needs an add-on such as Kueue."))
@@ -85,24 +85,12 @@ def _of_application(file: FleetFile) -> Iterator[tuple[str, str]]:
         yield "build", "the Dockerfile runs build without secrets: give it placeholders for those that it needs"
 
 
-def _of_proxy(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-    yield "", "the cluster's ingress controller takes its place, with its own port and policy"
-    if spec.proxy_options or spec.body_bytes_max or spec.silence_ms:
-        yield "", "its trusted networks, limits, timeouts and logging are not exported: set them in the ingress controller"
-    if spec.tls and spec.tls.acme:
-        yield "acme", f"install cert-manager, and have it keep a certificate for all hosts in the secret {TLS_SECRET}"
-    elif spec.tls and spec.tls.certificates:
-        yield "certificates", f"every Ingress uses the secret {TLS_SECRET}: create it, or name a TLS secret for each host"
-    elif spec.secrets:
-        yield "certificate", f"run `kubectl create secret tls {TLS_SECRET} --cert=FILE --key=FILE`"
-
-
 def _of_workload(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     """Yield each difference with the key that causes it."""
     if (name := dialect.workload_name(spec)) != spec.name.replace(".", "-"):
         yield "", f"Kubernetes does not accept this name, so it is called {name}"
-    if is_database(spec):
-        yield from managed_of(spec).export_part().differences(spec)
+    if (managed := managed_of(spec)) is not UNMANAGED:
+        yield from managed.differences_part().differences(spec)
         return
     yield from _of_state(file, spec)
     for key, advice in _WITHOUT_COUNTERPART.items():

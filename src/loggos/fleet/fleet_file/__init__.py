@@ -2,7 +2,6 @@
 
 reader.py     the file as a whole: `read_fleet_file` and `FleetFile`
 workload.py   the keys of [service.NAME], [task.NAME] and [defaults], and their default values
-proxy.py      the keys of [proxy]
 section.py    one TOML table, whose errors name the file, the line and the key
 values.py     amounts, durations, names, constraints and schedules, which the command line also accepts
 """

@@ -12,9 +12,9 @@ from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_command, parse_name
 from loggos.fleet.fleet_file.workload import SHARED_KEYS, TASK_KEYS
-from loggos.fleet.managed.registry import is_database
+from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.secrets.variables import variable_problem
-from loggos.fleet.workloads import PROXY, RELEASE, SecretRef, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
 
 APPLICATION_KEYS: Final = ("name", "release", "build")
 RELEASE_KEYS: Final = ("command", "timeout", *SHARED_KEYS)
@@ -69,8 +69,8 @@ def parse_application_name(value: object) -> str:
     name = parse_name(value)
     if len(name) > APPLICATION_CHARS_MAX:
         raise InputError(f"{name} is too long for an application: use at most {APPLICATION_CHARS_MAX} characters")
-    if name == PROXY:
-        raise InputError("the name belongs to the built-in proxy: use another")
+    if name in BUILT_IN:
+        raise InputError(f"the name belongs to the built-in {name}: use another")
     return name
 
 

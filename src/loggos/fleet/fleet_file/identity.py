@@ -19,8 +19,8 @@ from loggos.fleet.applications import Project
 from loggos.fleet.code.archive import Member
 from loggos.fleet.code.folder import list_folder
 from loggos.fleet.fleet_file.reader import FleetFile
+from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.projects import Mark
-from loggos.fleet.workloads import PROXY
 
 MARKS_MAX: Final = 32  # of one kind; all kinds together stay within PROJECT_BYTES_MAX
 LABEL_CHARS_MAX: Final = 150
@@ -99,7 +99,7 @@ def _package_name(folder: Path) -> str:
 def _contents(file: FleetFile, sample: list[Member]) -> Iterator[str]:
     for spec in file.specs:
         source = file.sources[spec.name]
-        if (source.folder is None or not sample) and spec.name != PROXY:
+        if (source.folder is None or not sample) and spec.name not in BUILT_IN:
             yield f"{spec.name} {spec.command} {file.sections[spec.name].values.get('image')}"
     for member in sample:
         with suppress(OSError):

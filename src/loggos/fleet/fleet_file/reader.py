@@ -15,7 +15,6 @@ from loggos.base.errors import InputError
 from loggos.fleet.code.requirements import Packaging
 from loggos.fleet.fleet_file import workload
 from loggos.fleet.fleet_file.application import read_application
-from loggos.fleet.fleet_file.proxy import read_proxy
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import (
     CPU_MILLI_MAX,
@@ -28,8 +27,8 @@ from loggos.fleet.fleet_file.values import (
     suggestion,
 )
 from loggos.fleet.images.registry import Reference, parse_reference
-from loggos.fleet.managed.registry import DATABASES, is_database
-from loggos.fleet.workloads import PROXY, Amounts, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.managed.registry import BUILT_IN, DATABASES, is_database
+from loggos.fleet.workloads import Amounts, QueueSpec, WorkloadSpec, scoped
 from loggos.lib.tabular.text import decode_text, describe_error
 
 FILE_NAME: Final = "fleet.toml"  # what is read when a folder is given
@@ -102,7 +101,7 @@ def parse_fleet_file(text: str, path: Path, policies: Collection[str] = ()) -> F
     root = _parse_toml(text, str(path))
     readers = {"service": workload.read_service, "task": workload.read_task}
     readers |= {each.table: each.table_part().expand for each in DATABASES}
-    root.check_keys((*readers, "queue", PROXY, "defaults", "application"))
+    root.check_keys((*readers, "queue", *BUILT_IN, "defaults", "application"))
     defaults = root.table("defaults")
     workload.check_defaults(defaults)
     application = read_application(root, defaults)
@@ -112,8 +111,8 @@ def parse_fleet_file(text: str, path: Path, policies: Collection[str] = ()) -> F
     for kind, read in readers.items():
         for own_name, section in application.tables(kind, _named_tables(root.table(kind), defaults)).items():
             name = scoped(application.name, own_name)
-            if name == PROXY or name in sections:
-                owner = "the built-in proxy" if name == PROXY else f"a {sections[name].path[0]}"
+            if name in BUILT_IN or name in sections:
+                owner = f"the built-in {name}" if name in BUILT_IN else f"a {sections[name].path[0]}"
                 raise section.error("", f"the name belongs to {owner}: use another")
             spec = read(name, section)
             sections[name] = section
@@ -128,10 +127,10 @@ def parse_fleet_file(text: str, path: Path, policies: Collection[str] = ()) -> F
     if application.build and not any(spec.build for spec in specs):
         reason = "no workload has a folder to build in: remove build, and run its command when you make the image"
         raise root.table("application").error("build", reason)
-    if PROXY in root:
-        sections[PROXY] = root.table(PROXY)
-        sources[PROXY] = Source()
-        specs.append(read_proxy(sections[PROXY]))
+    for name in (name for name in BUILT_IN if name in root):
+        sections[name] = root.table(name)
+        sources[name] = Source()
+        specs.append(BUILT_IN[name].table_part().expand(name, sections[name]))
     queues = _read_queues(_named_tables(root.table("queue"), None))
     if not specs and not queues:
         raise InputError(f"{path} describes nothing: add a [service.NAME] or a [task.NAME] with a command")

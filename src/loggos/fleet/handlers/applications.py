@@ -28,8 +28,10 @@ from loggos.fleet.commands import Apply, Stop
 from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.handlers.secrets import SecretHandlers
 from loggos.fleet.handlers.workloads import RejectedKeyError
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of
-from loggos.fleet.workloads import PROXY, WorkloadSpec
+from loggos.fleet.workloads import WorkloadSpec
 
 
 class ApplicationHandlers(SecretHandlers):
@@ -93,7 +95,7 @@ class ApplicationHandlers(SecretHandlers):
 
     def _check_proxy_secrets(self, specs: Sequence[WorkloadSpec], released: str) -> None:
         """Keep the proxy's keys out of applications: the workloads of `shop` would get the secret `shop.key` as a variable."""
-        given = next((spec for spec in specs if spec.name == PROXY), None)
+        given = proxy_among(specs)
         row = self.workloads.get(PROXY)
         proxy = given or (self.spec_of(row) if row is not None and not row.is_removed else None)
         for secret in proxy.secrets if proxy else ():

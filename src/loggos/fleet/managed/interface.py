@@ -93,8 +93,15 @@ class RotationPart(Protocol):
         """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
 
 
-class ExportPart(Protocol):
+class DifferencesPart(Protocol):
     """The module `export`."""
+
+    def differences(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+        """Yield what behaves differently on Kubernetes, each with the key that causes it."""
+
+
+class ExportPart(DifferencesPart, Protocol):
+    """The module `export` of a database."""
 
     def manifests(self, spec: WorkloadSpec) -> list[Manifest]:
         """Return its objects on Kubernetes."""
@@ -105,11 +112,8 @@ class ExportPart(Protocol):
     def login_references(self, prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[Manifest]:
         """Return a client's variables, apart from the address. `is_only` is true if it uses no other of this kind."""
 
-    def differences(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        """Yield what behaves differently there, each with the key that causes it."""
-
     def client_differences(self, prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        """Yield the same for a workload that uses it."""
+        """Yield the differences of a workload that uses it."""
 
 
 class Managed:
@@ -128,6 +132,12 @@ class Managed:
     slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
     flush_route = ""  # the call that brings its archive up to date before a backup
     has_environment = False
+    # A built-in service runs this command of Loggos, which reloads its profile and answers the runner's watchdog. A cluster has
+    # one, which belongs to no project. Its workload and its account have the name of its table.
+    own_command: tuple[str, ...] = ()
+    serves_routes = False  # the requests to all routed services pass through it
+    has_node_port = False  # it listens on its node's `proxy_port` by default, so a node cannot run two of its replicas
+    memory_variable = ""  # gives it its reservation in MiB. Its limits follow that, so low use is no reason to lower it
     rotates = False  # `loggos db rotate` can change its credentials
     has_superuser = False  # as which a session can sign in
 
@@ -194,6 +204,10 @@ class Managed:
     def rotation_part(self) -> RotationPart:
         """Return the module that gives running instances their credentials, if it `rotates`."""
         return cast(RotationPart, self._part("rotation"))
+
+    def differences_part(self) -> DifferencesPart:
+        """Return the module that lists what an export changes about it."""
+        return cast(DifferencesPart, self._part("export"))
 
     def export_part(self) -> ExportPart:
         """Return the module that translates a database for Kubernetes."""

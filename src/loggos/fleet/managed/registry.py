@@ -6,12 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.service import POSTGRES
+from loggos.fleet.proxy.service import PROXY_SERVICE
 
 if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
 
 DATABASES: Final[tuple[Managed, ...]] = (POSTGRES,)
-MANAGED: Final = DATABASES
+BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}  # by the name of its one workload
+MANAGED: Final = (*DATABASES, *BUILT_IN.values())
 UNMANAGED: Final = Managed()
 
 
@@ -21,6 +23,11 @@ def managed_of(spec: WorkloadSpec) -> Managed:
         if each.describes(spec):
             return each
     return UNMANAGED
+
+
+def built_in(name: str) -> Managed:
+    """Return the traits of the built-in service with this name, or UNMANAGED."""
+    return BUILT_IN.get(name, UNMANAGED)
 
 
 def is_database(spec: WorkloadSpec) -> bool:

@@ -18,7 +18,7 @@ from loggos.fleet.measure.limits import own_limit, shared_by_cpu
 from loggos.fleet.measure.procedure import LOOK_S, REQUESTS_MIN, Procedure, limit_with
 from loggos.fleet.measure.queue_model import BANDS, Step
 from loggos.fleet.measure.search import SETTLE_S, STEP_S, Search, part_of_cap
-from loggos.fleet.workloads import PROXY
+from loggos.fleet.proxy.names import PROXY
 from loggos.protocols.routes import STICKY_POLICIES
 from loggos.protocols.service_watch import Shift
 

@@ -16,7 +16,8 @@ from loggos.fleet.objectives.burn import HISTORY_S, Step, Verdict, judge
 from loggos.fleet.objectives.evidence import Probed
 from loggos.fleet.objectives.goal import Goal, goal_of, probed_route
 from loggos.fleet.objectives.standing import Counts
-from loggos.fleet.workloads import PROXY, ProxyTls, WorkloadSpec
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.workloads import ProxyTls, WorkloadSpec
 from loggos.protocols.service_watch import PROBE_FIELD
 
 if TYPE_CHECKING:

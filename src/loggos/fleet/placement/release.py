@@ -10,10 +10,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from loggos.fleet.constraints import candidate_nodes
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.placement.node_loss import NodeLoss, schedule, wanted_replicas
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.table_rows import Revision, Task
-from loggos.fleet.workloads import PROXY, RELEASE, Kind, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, Kind, QueueSpec, WorkloadSpec, scoped
 
 
 class ReleaseSteps(NamedTuple):
@@ -43,7 +44,8 @@ def place_release(
 
 
 def _stops_first(spec: WorkloadSpec) -> bool:
-    return spec.is_exclusive or bool(spec.volumes) or spec.name == PROXY or (spec.is_on_every_node and bool(spec.port))
+    keeps_its_port = managed_of(spec).has_node_port or (spec.is_on_every_node and bool(spec.port))
+    return spec.is_exclusive or bool(spec.volumes) or keeps_its_port
 
 
 class _Trial:

@@ -11,13 +11,14 @@ from typing import Final, NamedTuple
 
 from loggos.fleet.bounds import NODE_TASKS_MAX
 from loggos.fleet.constraints import candidate_nodes
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.scheduler.scheduler import SchedulingPolicy
 from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, SoftSpread, TaskId
 from loggos.fleet.scheduler.view import FleetView, HeldTask
 from loggos.fleet.table_rows import FleetNode, Task, TaskState
 from loggos.fleet.volume_rules import VolumeLayout
-from loggos.fleet.workloads import DEFAULT_QUEUE, PROXY, Kind, QueueSpec, WorkloadSpec
+from loggos.fleet.workloads import DEFAULT_QUEUE, Kind, QueueSpec, WorkloadSpec
 
 # CPU is a weight, so tasks run fastest on the least loaded node. The reasons are worded in reasons.py.
 POLICY: Final = SchedulingPolicy(score="spread", explain=False, runners_up=1)
@@ -166,7 +167,7 @@ def _job(name: str, group: TaskGroup, queue: str, now_ms: int) -> Job:
         ResourceRequest(amounts, spec.resources.gpus, ports=(spec.port,) if spec.port else ()),
         count=len(tasks),
         queue=queue,
-        priority=PROXY_PRIORITY if spec.name == PROXY and not spec.priority else spec.priority,
+        priority=spec.priority or (PROXY_PRIORITY if managed_of(spec).serves_routes else 0),
         gang=len(tasks) if spec.is_gang else 0,
         constraints=tuple(constraints),
         tolerates=spec.tolerates,

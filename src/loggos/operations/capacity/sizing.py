@@ -22,7 +22,7 @@ from loggos.fleet.fleet_file.values import CPU_MILLI_MAX, MEMORY_MIB_MAX
 from loggos.fleet.history.merge import Point
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.table_rows import FleetNode
-from loggos.fleet.workloads import PROXY, RELEASE, Kind, Signal, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, Kind, Signal, WorkloadSpec, scoped
 from loggos.operations.capacity.leaks import Leak, find_leak, is_growing
 from loggos.operations.capacity.trend import DAY_S, HOUR_S
 
@@ -242,7 +242,7 @@ def _advise_memory(found: Sizing, spec: WorkloadSpec, series: ByMetric, setting:
             mib = _settled(found.memory_mib, max(need_mib, with_buffers_mib), MEMORY_STEP_MIB)
         found.recommended_memory_mib = min(mib, MEMORY_MIB_MAX)
         return
-    if mib == found.memory_mib or kills or spec.name == PROXY or _is_release(spec):  # the proxy's limits follow its memory
+    if mib == found.memory_mib or kills or managed_of(spec).memory_variable or _is_release(spec):
         return
     ceiling_mib = _highest_mib(series.get("replica_peak", ()))
     mib = min(_settled(found.memory_mib, max(need_mib, MARGIN * ceiling_mib), MEMORY_STEP_MIB), found.memory_mib)

@@ -14,7 +14,8 @@ from loggos.fleet.agent.agent import OUTCOME_TIMEOUT_S
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.calls import FleetRight, allows, require
 from loggos.fleet.bounds import WORKLOADS_MAX
-from loggos.fleet.workloads import PROXY, WorkloadSpec
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.workloads import WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.operations.certificates import hosts
 from loggos.operations.certificates.delivery import SERVES_CHALLENGE, CertificateDelivery

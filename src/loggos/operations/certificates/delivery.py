@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.base.errors import ConfigError, LoggosError, NotReadyError
-from loggos.fleet.workloads import PROXY, PROXY_COMMAND
+from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND
+from loggos.fleet.proxy.service import PROXY_SERVICE
 from loggos.node.log_listeners import BaseLogListener
 from loggos.operations.certificates.hosts import acme_of, own_pairs
 from loggos.operations.certificates.state import CERTIFICATE, HostKeys, host_states
@@ -168,4 +169,4 @@ class CertificateDelivery(BaseLogListener):
 
 
 def _is_proxy(spec: WorkloadSpec) -> bool:
-    return (spec.name, spec.command, spec.code, spec.image) == (PROXY, PROXY_COMMAND, None, None)
+    return PROXY_SERVICE.describes(spec) and (spec.command, spec.code, spec.image) == (PROXY_COMMAND, None, None)

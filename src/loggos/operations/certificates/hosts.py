@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.workloads import PROXY, Acme, WorkloadSpec
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.workloads import Acme, WorkloadSpec
 from loggos.operations.settings import ROWS_PER_KIND_MAX
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE, KEY_VARIABLE, covering_names
 from loggos.protocols.routes import split_route

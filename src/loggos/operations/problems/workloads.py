@@ -17,9 +17,10 @@ from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.diagnosis import NODE_ADVICE, diagnose, has_lost_bucket
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.applications import Application, AppRelease
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.table_rows import Condition, FleetNode, RolloutState, Run, RunState, Task, TaskState
 from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import PROXY, RELEASE, scoped
+from loggos.fleet.workloads import RELEASE, scoped
 from loggos.operations.problems.grouping import Found, outages
 from loggos.operations.problems.kinds import REBOOT_S, SETTLE_S, problem
 from loggos.operations.problems.metrics import WorkloadSample
@@ -119,7 +120,8 @@ def _of_service(rows: WorkloadRows, wall_ms: int) -> Iterator[Found]:
     elif ready < wanted and not is_deploying:
         what = f"Service {rows.name} has {ready} of {counted(wanted, 'replica')} ready"
         found = _explained("service_down" if is_down else "service_degraded", what, rows, wall_ms)
-        is_every_site_down = is_down and rows.name == PROXY  # and no objective is missed, because nothing counts the requests
+        # No objective is missed then, because nothing counts the requests.
+        is_every_site_down = is_down and managed_of(rows.spec).serves_routes
         yield Found(replace(found, alert_after_s=SETTLE_S) if is_every_site_down else found, _node_causes(rows))
     elif workload.rollout is RolloutState.ROLLING and not is_deploying:
         what = f"The rollout of service {rows.name} is held up"

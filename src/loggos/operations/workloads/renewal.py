@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from loggos.base.errors import LoggosError
 from loggos.base.task_identity import PROFILE_FILE
 from loggos.fleet.commands import AGENT, CONDITIONS_LEVEL, Renew
+from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.surroundings import Outdated, Surroundings
-from loggos.fleet.workloads import PROXY
 from loggos.operations.runtime.security_reports import OutdatedTask
 from loggos.security.authority import fingerprint
 
@@ -73,7 +73,7 @@ class TaskRenewal:
     async def record(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Remember a task's surroundings. This is the first launch step, so a change during the others outdates the task."""
         await self._resolve()
-        self._remember(task, replace(self._present(), reloads_profile=spec.name == PROXY))
+        self._remember(task, replace(self._present(), reloads_profile=spec.name in BUILT_IN))
         return launch
 
     def report(self, is_securing: bool) -> tuple[OutdatedTask, ...]:
@@ -86,7 +86,7 @@ class TaskRenewal:
 
     def has_older_proxy(self) -> bool:
         """Return whether this node's proxy was started by Loggos 0.7.0."""
-        known = [self._known.get(_name(task)) for task in self._tasks() if task.workload == PROXY and task.is_active]
+        known = [self._known.get(_name(task)) for task in self._tasks() if task.workload in BUILT_IN and task.is_active]
         return not all(each and each.reloads_profile for each in known)
 
     # --- surroundings -----------------------------------------------------------------------------------------------------------
@@ -199,8 +199,8 @@ class TaskRenewal:
             return False
         spec = revision.spec
         if reason is Outdated.MEMBERS:  # it still reaches its own node, so this is not worth an interruption
-            return not (spec.is_exclusive or spec.port or spec.name == PROXY or (spec.volumes and spec.count == 1))
-        return reason is not Outdated.UNSECURED or spec.name == PROXY or self._is_securing or self._agent.access.is_enforced
+            return not (spec.is_exclusive or spec.port or managed_of(spec).has_node_port or (spec.volumes and spec.count == 1))
+        return reason is not Outdated.UNSECURED or spec.name in BUILT_IN or self._is_securing or self._agent.access.is_enforced
 
 
 def _name(task: Task) -> str:

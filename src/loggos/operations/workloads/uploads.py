@@ -22,8 +22,9 @@ from loggos.fleet.code.folder import list_folder
 from loggos.fleet.code.lock import Target
 from loggos.fleet.code.requirements import Packaging
 from loggos.fleet.fleet_file.reader import FleetFile, read_fleet_file
+from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.spec_levels import SPEC_LEVEL
-from loggos.fleet.workloads import PROXY, Code, Image, WorkloadSpec
+from loggos.fleet.workloads import Code, Image, WorkloadSpec
 from loggos.lib.tabular.text import describe_error
 from loggos.operations.workloads.code_api import ARCHIVE_BYTES_MAX
 from loggos.operations.workloads.code_store import archive_path
@@ -93,7 +94,7 @@ def _is_fleet_file(applied: Path, may_submit: bool, path: Path) -> bool:
     if path == applied or may_submit or path.suffix != ".toml" or not path.is_file():
         return path == applied
     try:
-        return any(spec.name != PROXY for spec in read_fleet_file(path).specs)
+        return any(spec.name not in BUILT_IN for spec in read_fleet_file(path).specs)
     except InputError:
         return False
 

@@ -20,18 +20,8 @@ from loggos.fleet.fleet_file.values import (
     shown,
 )
 from loggos.fleet.fleet_file.workload import PLACEMENT_KEYS, REQUEST_KEYS, RESOURCE_KEYS, TIMING_KEYS, read_shared
-from loggos.fleet.workloads import (
-    PROXY,
-    PROXY_COMMAND,
-    PROXY_VARIABLES,
-    READY_TCP,
-    Acme,
-    Kind,
-    Pairs,
-    ProxyTls,
-    SecretRef,
-    WorkloadSpec,
-)
+from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
+from loggos.fleet.workloads import READY_TCP, Acme, Kind, Pairs, ProxyTls, SecretRef, WorkloadSpec
 from loggos.protocols.proxy_certificates import HTTP_PORT, HTTPS_PORT
 
 TLS_KEYS: Final = ("http_port", "https_port", "redirect", "certificates", "acme")
@@ -97,25 +87,25 @@ def _parse_directory(value: object) -> str:
 
 def default_proxy() -> WorkloadSpec:
     """Return the specification of the proxy for a fleet file that has routes but no [proxy]."""
-    return read_proxy(Section("", "", (PROXY,), {}))
+    return expand(PROXY, Section("", "", (PROXY,), {}))
 
 
-def read_proxy(section: Section) -> WorkloadSpec:
+def expand(name: str, section: Section) -> WorkloadSpec:
     """Return the specification of the built-in proxy. `certificate` and `key` name the secrets with which it serves TLS."""
     section.check_keys(PROXY_KEYS)
     tls = {key: section.get(key, parse_word, "") for key in ("certificate", "key") if key in section}
     if len(tls) == 1:
         raise section.error(next(iter(tls)), "TLS needs both certificate and key: set each to the name of a secret")
     spec = replace(
-        read_shared(PROXY, Kind.SERVICE, section),
+        read_shared(name, Kind.SERVICE, section),
         command=PROXY_COMMAND,
         count=1,
         is_on_every_node=True,
         port=section.integer("port", 1, 65_535, 0),
         ready=READY_TCP,
         policy=section.get("policy", parse_word, ""),
-        secrets=tuple(SecretRef(name) for name in sorted(set(tls.values()))),
-        environment=tuple((f"LOGGOS_PROXY_{key.upper()}", name) for key, name in tls.items()) + _read_options(section),
+        secrets=tuple(SecretRef(secret) for secret in sorted(set(tls.values()))),
+        environment=tuple((f"LOGGOS_PROXY_{key.upper()}", secret) for key, secret in tls.items()) + _read_options(section),
         body_bytes_max=section.get("max_body", parse_size, 0),
         silence_ms=section.get("request_timeout", parse_timeout, 0),
     )

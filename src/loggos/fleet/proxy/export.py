@@ -1,0 +1,22 @@
+"""What becomes of the proxy on Kubernetes, where the ingress controller does its work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from loggos.fleet.export.manifests import TLS_SECRET
+from loggos.fleet.proxy.service import proxy_options
+from loggos.fleet.workloads import WorkloadSpec
+
+
+def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield what the ingress controller must be given instead."""
+    yield "", "the cluster's ingress controller takes its place, with its own port and policy"
+    if proxy_options(spec) or spec.body_bytes_max or spec.silence_ms:
+        yield "", "its trusted networks, limits, timeouts and logging are not exported: set them in the ingress controller"
+    if spec.tls and spec.tls.acme:
+        yield "acme", f"install cert-manager, and have it keep a certificate for all hosts in the secret {TLS_SECRET}"
+    elif spec.tls and spec.tls.certificates:
+        yield "certificates", f"every Ingress uses the secret {TLS_SECRET}: create it, or name a TLS secret for each host"
+    elif spec.secrets:
+        yield "certificate", f"run `kubectl create secret tls {TLS_SECRET} --cert=FILE --key=FILE`"

@@ -1,0 +1,14 @@
+"""The names by which the rest of the fleet finds the proxy, and by which its options reach it."""
+
+from typing import Final
+
+PROXY: Final = "proxy"  # the built-in service that runs `loggos proxy` on every node
+PROXY_COMMAND: Final = ("loggos", "proxy")
+PROXY_VARIABLES: Final = {  # by the key of [proxy]; each sets an option of `loggos proxy`
+    "all_interfaces": "LOGGOS_PROXY_ALL_INTERFACES",
+    "trusted_proxies": "LOGGOS_PROXY_TRUSTED",
+    "header_timeout": "LOGGOS_PROXY_HEADER_TIMEOUT",
+    "idle_timeout": "LOGGOS_PROXY_IDLE_TIMEOUT",
+    "upload_disk": "LOGGOS_PROXY_UPLOAD_DISK",
+    "access_log": "LOGGOS_PROXY_ACCESS_LOG",
+}
