@@ -38,6 +38,7 @@ from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.config import API, fleet_section
 from loggos.fleet.managed.interface import Host
 from loggos.fleet.managed.launch import complete_launch
+from loggos.fleet.managed.rotation import Rotations
 from loggos.fleet.measure.api import MeasureApi
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.runner.client import RunnerClient
@@ -142,7 +143,7 @@ class AgentProcess(NodeChild):
         uploads = CodeApi(self.code_store, self._archive_rights, self.private_directory, has_other_node)
         certificates = CertificateApi(agent, self._certificates)
         self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
-        databases = self._database_archives, SwitchoverApi(agent, self.databases)
+        databases = self._database_archives, self._rotations, SwitchoverApi(agent, self.databases)
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         return [*history, *databases, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
 
@@ -166,6 +167,7 @@ class AgentProcess(NodeChild):
         volumes = (self._volume_copies.fill, NodeVolumes(agent).mount)
         host = Host(agent, keys, self.private_directory, partial(read_znode, agent))
         self.databases = DatabaseStep(host)
+        self._rotations = Rotations(host)
         bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)
         code = CodeStep(agent, self.code_store)
         connections = (bucket, addresses.provide, partial(complete_launch, host))

@@ -13,6 +13,7 @@ from loggos.base.retrying import poll
 from loggos.base.sizes import format_size
 from loggos.cli.connection import fleet_client
 from loggos.cli.db_restore import delete_archive, restore
+from loggos.cli.db_rotate import rotate
 from loggos.cli.db_views import find_database, list_databases, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
@@ -119,6 +120,7 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
         print(f"The primary of {name} is replica {view.primary.replica} on node {view.primary.node}.")
 
 
+db_app.command()(rotate)
 db_app.command()(restore)
 db_app.command("delete-archive")(delete_archive)
 

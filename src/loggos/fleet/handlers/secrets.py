@@ -187,6 +187,8 @@ class SecretHandlers(ReleaseHandlers):
                 self.workloads.put(replace(workload, term=int(index), stable=0))
         for key in self.secrets_by_name.of(name):
             self.secrets.drop(key)
+        if name.startswith(SEED_PREFIX) and name.removeprefix(SEED_PREFIX) in self.rotations:
+            self.rotations.drop(name.removeprefix(SEED_PREFIX))
         return 0
 
     def _require_unreceived(self, names: Collection[str]) -> None:

@@ -55,6 +55,16 @@ class Statement(msgspec.Struct, frozen=True):
     max_s: float
 
 
+class RotationView(msgspec.Struct, frozen=True):
+    """The latest rotation of a database's credentials. `step` is "adding", "restarting", "retiring" or "done"."""
+
+    name: str
+    round: int  # how many have begun
+    step: str
+    waits_for: tuple[str, ...] = ()
+    caveat: str = ""  # a sentence about the passwords that have not changed
+
+
 class DatabaseView(msgspec.Struct, frozen=True):
     """A database. docs/reference/database-health.md lists the values of `state`."""
 

@@ -18,10 +18,12 @@ from loggos.fleet.postgres.base_backups import status_of
 from loggos.fleet.postgres.configuration import tunable_settings
 from loggos.fleet.postgres.generations import Generation, Generations
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.logins import verifier
 from loggos.fleet.postgres.modules import create_extensions, module_warnings, modules_of, with_installed_modules
 from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.recovery import recover, running
+from loggos.fleet.postgres.roles import reconcile
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
@@ -59,6 +61,7 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
     set_passwords(instance, staging)
     logger.warning("taking the first base backup of generation %d", generation.number)
     with running(instance, staging, {}):  # So a generation that has accepted a commit can always be recovered.
+        reconcile(instance.server, instance.logins)  # recovered data has the logins of another time, or another database
         # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
         failures = create_extensions(instance.server, instance.postgres.extensions)
         if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
@@ -121,7 +124,9 @@ def initialize(instance: Instance, directory: Path) -> None:
 
 def set_passwords(instance: Instance, directory: Path) -> None:
     """Give the roles in a stopped data directory this database's passwords. Raises DatabaseError."""
-    lines = (f"ALTER ROLE {role} PASSWORD '{instance.passwords[role]}';\n" for role in (SUPERUSER, REPLICATOR, OWNER))
+    passwords = instance.passwords | instance.logins.internal
+    login = "LOGIN VALID UNTIL 'infinity' CONNECTION LIMIT -1"
+    lines = (f"ALTER ROLE {role} {login} PASSWORD '{verifier(passwords[role])}';\n" for role in (SUPERUSER, REPLICATOR, OWNER))
     _run_offline(instance, directory, "postgres", "".join(lines))
 
 

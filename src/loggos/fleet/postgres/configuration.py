@@ -9,7 +9,8 @@ from typing import Any, Final
 from loggos.base.addresses import join_address
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.instance import Instance
-from loggos.fleet.postgres.names import API_USER, REPLICATOR, SUPERUSER, archive_bucket, member_name
+from loggos.fleet.postgres.keeper import TAG, socket_folder
+from loggos.fleet.postgres.names import API_USER, KEEPER, REPLICATOR, SUPERUSER, archive_bucket, member_name
 from loggos.fleet.postgres.rules import SHARED_SETTINGS
 
 TTL_S: Final = 20  # the least that Patroni accepts
@@ -62,6 +63,7 @@ def shared_configuration(instance: Instance, before: Mapping[str, Any]) -> dict[
         "loop_wait": LOOP_S,
         "retry_timeout": 5,
         "failsafe_mode": True,
+        "ignore_slots": [{"type": "logical"}],  # Patroni would drop the slot of a subscriber that has disconnected
         # Not "quorum": a primary whose Patroni hangs could then commit through one standby while the other is promoted.
         "synchronous_mode": True,
         # A database that grows keeps writing while its first standby is cloned. That standby then sets this (upkeep.py).
@@ -76,11 +78,13 @@ def local_configuration(instance: Instance, zookeeper: Mapping[str, Any]) -> dic
     """Return Patroni's configuration file. It has no `bootstrap` section, so Patroni never runs initdb."""
     server = instance.server
     connection = "hostssl" if instance.is_secured else "host"
+    network = [f"{connection} {database} all all scram-sha-256" for database in ("all", "replication")]
+    socket = {"unix_socket_directories": socket_folder(), "unix_socket_permissions": "0700"}
     certificate = {"certfile": instance.certificate, "keyfile": instance.certificate}
     tls = {"sslmode": "verify-ca", "sslrootcert": server.authority}
 
     def login(role: str) -> dict[str, str]:
-        return {"username": role, "password": instance.passwords[role]}
+        return {"username": role, "password": server.passwords[role]}
 
     return {
         "namespace": instance.namespace,
@@ -88,6 +92,7 @@ def local_configuration(instance: Instance, zookeeper: Mapping[str, Any]) -> dic
         "name": member_name(instance.replica),
         "zookeeper": zookeeper,
         "log": {"deduplicate_heartbeat_logs": True, "traceback_level": "DEBUG", "loggers": {"kazoo.client": "WARNING"}},
+        "tags": {TAG: True},
         "watchdog": {"mode": "off"},
         "restapi": {**_addresses(server.api_port), **certificate, "authentication": login(API_USER)},
         "ctl": {**certificate, "cacert": server.authority},  # Patroni verifies its peers only if it has a certificate here
@@ -97,8 +102,9 @@ def local_configuration(instance: Instance, zookeeper: Mapping[str, Any]) -> dic
             "bin_dir": str(instance.bin),
             "pgpass": os.path.abspath("pgpass"),
             "authentication": {"superuser": login(SUPERUSER) | tls, "replication": login(REPLICATOR) | tls},
-            "pg_hba": [f"{connection} {database} all all scram-sha-256" for database in ("all", "replication")],
-            "parameters": parameters(instance),
+            "pg_hba": [f"local all {SUPERUSER},{KEEPER} trust", *network],
+            "parameters": parameters(instance) | socket,
+            "use_unix_socket": True,
             "basebackup": {"checkpoint": "fast"},
             "use_pg_rewind": True,
             "remove_data_directory_on_rewind_failure": True,

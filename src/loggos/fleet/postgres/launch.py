@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,7 +12,9 @@ import msgspec
 
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.commands import SeedDatabase
+from loggos.fleet.managed.rotation import ENFORCE, ENFORCE_S
 from loggos.fleet.postgres import names
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.runner.layout import Layout
@@ -52,7 +55,7 @@ class DatabaseStep:
             launch = await self._with_url(name, spec, launch, is_only=len(databases) == 1)
         if spec.session is not None and spec.session.workload in databases:
             name = spec.session.workload
-            launch = _with_clients(launch, databases[name].version or await self._data_version(name))
+            launch = _with_clients(launch, await self._data_version(name) or databases[name].version)
         return launch
 
     async def _data_version(self, name: str) -> int:
@@ -109,14 +112,14 @@ class DatabaseStep:
         from loggos.fleet.postgres.programs import DatabaseError, find_programs
 
         assert spec.postgres is not None
-        try:
-            find_programs(spec.postgres.version)
-        except DatabaseError as error:
-            raise LaunchError(str(error)) from None
         machine = self._agent.machine
         volumes = [each for each in machine.volumes_of(spec.name) if each.state in (VolumeState.NEW, VolumeState.CREATED)]
         workload = machine.workloads[spec.name]
         stable = machine.revisions.get((spec.name, workload.stable))
+        try:
+            find_programs(spec.postgres.version if stable is None else 0)  # an upgrade may have outdated that version
+        except DatabaseError as error:
+            raise LaunchError(str(error)) from None
         proven = modules_of(stable.spec.postgres) if stable and stable.spec.postgres else ()
         credentials = await self.credentials(spec.name)
         logins = await self.logins(spec.name)
@@ -143,6 +146,13 @@ class DatabaseStep:
         }
         return replace(launch, files={**launch.files, **files}, is_unprivileged=True)
 
+    async def _await_roles(self, name: str) -> None:
+        """Let the primary's agent create a role that was declared a moment ago. If it cannot, the client has to retry."""
+        for task in self._agent.machine.open_tasks_of(name):
+            if task.is_primary and self._agent.machine.is_visible(task):
+                with suppress(AgentUnreachableError):
+                    await self._agent.ask(task.node, ENFORCE, task.id, type(None), ENFORCE_S)
+
     async def _with_url(self, name: str, spec: WorkloadSpec, launch: Launch, *, is_only: bool) -> Launch:
         credentials = await self.credentials(name)
         role = (spec.session and spec.session.role) or dict(spec.used_roles).get(name, names.OWNER)
@@ -150,6 +160,8 @@ class DatabaseStep:
             login = (await self.logins(name)).of(role)
         except KeyError:
             raise LaunchError(f"{name} has no role {role}: declare it under `roles` in the database's table") from None
+        if role != names.OWNER:
+            await self._await_roles(name)
         prefix = variable_prefix(spec, name)
         address = launch.environment[f"{prefix}_ADDRESS"]
         authority = Layout(Path(self._agent.section.directory)).secrets(launch.task) / names.authority_file(name)

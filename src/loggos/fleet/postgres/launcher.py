@@ -28,6 +28,7 @@ from loggos.fleet.postgres.base_backups import BaseBackups
 from loggos.fleet.postgres.bootstrap import checked, ensure_data
 from loggos.fleet.postgres.configuration import local_configuration, shared_configuration
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.keeper import PATRONI_FILE, Keeper
 from loggos.fleet.postgres.modules import Extensions
 from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.postmaster import remove_stale_lock
@@ -39,8 +40,7 @@ from loggos.security.kazoo_tls import kazoo_options
 from loggos.security.profile import Profile, load_profile
 
 CHECK_S: Final = 1.0
-_CONFIGURATION: Final = "patroni.yml"  # in the task's working directory, like the next
-_CLUSTER_CA: Final = "cluster-ca.pem"
+_CLUSTER_CA: Final = "cluster-ca.pem"  # in the task's working directory
 
 
 def main() -> int:
@@ -125,19 +125,22 @@ def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Po
         Path(authorities).write_text(profile.ca)
         zookeeper |= {"use_ssl": True, "cacert": authorities, "auth_data": {"digest": f"{profile.user}:{profile.secret}"}}
         variables |= {"SSL_CERT_FILE": authorities, "SSL_CERT_DIR": os.devnull}  # kazoo would accept any public certificate
-    Path(_CONFIGURATION).write_text(json.dumps(local_configuration(instance, zookeeper), ensure_ascii=False))
-    return subprocess.Popen([sys.executable, "-m", "patroni", _CONFIGURATION], env=variables)
+    PATRONI_FILE.write_text(json.dumps(local_configuration(instance, zookeeper), ensure_ascii=False))
+    return subprocess.Popen([sys.executable, "-m", "patroni", PATRONI_FILE], env=variables)
 
 
 def _supervise(instance: Instance, upkeep: Upkeep, patroni: subprocess.Popen[bytes]) -> int:
+    keeper = Keeper(instance, patroni.pid)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         while patroni.poll() is None:
             time.sleep(CHECK_S)
+            keeper.check()
             upkeep.check()
             if upkeep.cannot_start:
                 raise DatabaseError("PostgreSQL does not start: its reason is in the lines above")
     except KeyboardInterrupt:
+        keeper.check(is_last=True)
         upkeep.hand_over()
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)

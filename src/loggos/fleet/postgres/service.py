@@ -24,8 +24,10 @@ class _Postgres(Managed):
     memory_caveat = "A database uses the rest of its memory for its buffers and the page cache."
     slow_starts = "a restore, a clone or a replay of WAL"
     flush_route = "db.flush"
+    is_drilled = True
     has_environment = True
     has_superuser = True
+    rotates = True
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.postgres is not None
@@ -35,7 +37,12 @@ class _Postgres(Managed):
         yield "PostgreSQL", str(spec.postgres.version or "")
         yield "settings", ", ".join(f"{name} = {value}" for name, value in spec.postgres.settings)
         yield "extensions", ", ".join(spec.postgres.extensions)
+        yield "database roles", ", ".join(f"{name} = {access}" for name, access in spec.database_roles)
         yield "retention", f"{spec.postgres.retention_days} d"
+        yield "drill query", spec.drill_query
+
+    def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
+        return (7, "drill_query") if spec.drill_query else (0, "")
 
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
         if present.postgres is None or wanted.postgres is None:
@@ -49,6 +56,9 @@ class _Postgres(Managed):
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         return login_variables(prefix, "", "", "", is_only=is_only)
+
+    def login_roles(self, spec: WorkloadSpec) -> list[str]:
+        return [name for name, _ in spec.database_roles]
 
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
         settings = spec.postgres.settings if spec.postgres else ()

@@ -31,7 +31,6 @@ class Upkeep:
 
     def __init__(self, instance: Instance, extensions: Extensions) -> None:
         self._instance = instance
-        self._server = instance.server
         self._has_run = False
         self._failed_starts = 0
         self._extensions = extensions
@@ -40,6 +39,10 @@ class Upkeep:
         self._limits_position = 0
         self._stalled_checks = 0
         self._failure = ""
+
+    @property
+    def _server(self) -> Server:
+        return self._instance.server
 
     @property
     def cannot_start(self) -> bool:
