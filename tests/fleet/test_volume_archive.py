@@ -52,7 +52,7 @@ CHANGES = {
     "overwritten": overwrite,
     "added": lambda top, number: (top / f"upload{number}").write_text(""),
     "removed": rotate,
-    "shortened": lambda top, number: (top / "live").write_text("0" * (100 - number)),
+    "shortened": lambda top, number: os.truncate(top / "live", (top / "live").stat().st_size - 1),
     "two logs": lambda top, number: append(top, number, ("live", "log")),
 }
 
@@ -60,13 +60,13 @@ CHANGES = {
 @pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_volume_that_keeps_changing_gets_no_copy(volume, change):
+    (volume / "live").write_text("0" * 100)
     with pytest.raises(ValueError, match="changed while it was read.*backup_paths"):
         copied(volume, CHANGES[change])
 
 
 @pytest.mark.slow
 def test_a_write_that_changes_no_size_or_time_is_found(volume):
-    (volume / "live").unlink()
     (volume / "log").write_bytes(bytes(8))
     archive = volume.with_name("copy.tar.gz")
     os.link(volume / "log", archive)  # so writing the archive changes a file of the volume between its two reads
@@ -76,7 +76,6 @@ def test_a_write_that_changes_no_size_or_time_is_found(volume):
         os.utime(archive, (1, 1))
         yield from (top, top / "log")
 
-    (volume / "dumps/last").unlink()
     with pytest.raises(ValueError, match="'log' changed"):
         pack(archive, volume, entries)
 

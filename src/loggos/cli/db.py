@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from typing import Annotated, Final
 
 from typer import Argument
 
-from loggos.base.errors import InputError
 from loggos.base.retrying import poll
 from loggos.base.sizes import format_size
 from loggos.cli.connection import fleet_client
 from loggos.cli.db_restore import delete_archive, restore
 from loggos.cli.db_rotate import rotate
+from loggos.cli.db_sessions import dump, import_dump, psql
+from loggos.cli.db_tunnel import tunnel
 from loggos.cli.db_views import find_database, list_databases, status_client
-from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
-from loggos.cli.fleet.session import exec_command
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
 from loggos.fleet.managed.views import DatabaseView
 
 SWITCHOVER_S: Final = 60.0
-FAILOVER_S: Final = 35.0
 POLL_S: Final = 0.25
 
 db_app = command_group("Inspect, query and restore the PostgreSQL databases of fleet files.")
@@ -58,36 +56,10 @@ def show(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOpt
         print(*_lines(view), sep="\n")
 
 
-@db_app.command()
-def psql(
-    name: _Name,
-    options: Annotated[list[str] | None, Argument(metavar="-- OPTIONS", help="The options of psql")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
-) -> None:
-    """Run psql on the primary, as the database's owner.
-
-    It runs on a node, so give it files on standard input. Such a script stops at its first error. The exit code is psql's.
-
-    Example: loggos db psql notes.db -- --single-transaction < dump.sql
-    """
-    strict = [] if os.isatty(0) else ["--set=ON_ERROR_STOP=1"]
-    exec_command(_running(cluster, name), ["psql", *strict, *(options or ())], cluster=cluster)
-
-
-@db_app.command()
-def dump(
-    name: _Name,
-    options: Annotated[list[str] | None, Argument(metavar="-- OPTIONS", help="The options of pg_dump")] = None,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
-) -> None:
-    """Write a database to standard output with pg_dump, without owners and grants.
-
-    Example: loggos db dump notes.db > dump.sql
-    """
-    if any(option.startswith(("-f", "--file")) for option in options or ()):
-        raise InputError("pg_dump runs on a node, where its file would be deleted: write `> FILE` instead")
-    command = ["pg_dump", "--no-owner", "--no-privileges", *(options or ())]
-    exec_command(_running(cluster, name), command, no_tty=True, cluster=cluster)
+db_app.command()(psql)
+db_app.command()(dump)
+db_app.command("import")(import_dump)
+db_app.command()(tunnel)
 
 
 @db_app.command()
@@ -123,19 +95,6 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
 db_app.command()(rotate)
 db_app.command()(restore)
 db_app.command("delete-archive")(delete_archive)
-
-
-def _running(cluster: str, name: str) -> str:
-    """Return the name if it is that of a database with a primary, for which this waits as long as a fail-over takes."""
-    admin = status_client(cluster)
-    view = find_database(admin, name)
-    if view.state == "stopped":
-        raise CommandError(Situation.REJECTED, f"{name} is stopped: apply its fleet file to start it")
-    if view.primary is None:
-        warn(f"{name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
-        if not poll(lambda: find_database(admin, name).primary, FAILOVER_S, 1):
-            raise CommandError(Situation.REJECTED, f"{name} has no primary: see `loggos fleet why {name}`")
-    return name
 
 
 def _lag(lag_bytes: int | None) -> str:

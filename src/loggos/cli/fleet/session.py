@@ -12,8 +12,9 @@ import threading
 import time
 import tty
 from base64 import b64decode
-from contextlib import ExitStack, suppress
-from typing import Annotated, Any, Final
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from typing import Annotated, Any, Final, NoReturn
 
 import typer
 from typer import Argument, Option
@@ -49,22 +50,49 @@ def exec_command(
 
     Example: loggos fleet exec notes -- python manage.py createsuperuser
     """
-    words = [parsed("COMMAND", values.parse_text, word) for word in command or ()]
-    has_terminal = _is_in_foreground() and os.isatty(0) and os.isatty(1) and not no_tty
-    with fleet_client(cluster) as api, ExitStack() as cleanup:
-        session = _Session(api, api.call_through_election("exec.target", target=name), has_terminal)
-        cleanup.callback(session.close)
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-                cleanup.callback(signal.signal, number, signal.signal(number, lambda received, _: sys.exit(128 + received)))
-        session.open(words, memory or 0)
+    words = _words(command or ())
+    with fleet_client(cluster) as api:
+        session = SessionClient(api, api.call_through_election("exec.target", target=name), _has_terminal() and not no_tty)
+        _run(session, "exec.open", command=words, memory_mib=memory or 0)
+
+
+def run_database_session(
+    cluster: str, name: str, command: list[str], *, is_admin: bool, role: str = "", no_tty: bool = False, stdin: int = 0
+) -> NoReturn:
+    """Run a command as another user of a database than its owner, and exit with its code."""
+    with fleet_client(cluster) as api:
+        session = SessionClient(api, name, _has_terminal() and not no_tty, (stdin, 1))
+        _run(session, "db.session", command=_words(command), is_admin=is_admin, role=role)
+
+
+def _run(session: SessionClient, route: str, **arguments: object) -> NoReturn:
+    with closing(session), exiting_on_signals():
+        session.open(route, **arguments)
         raise typer.Exit(session.follow())
 
 
-def _is_in_foreground() -> bool:
-    """Return False if reading standard input would suspend this process."""
+def _words(command: Sequence[str]) -> list[str]:
+    return [parsed("COMMAND", values.parse_text, word) for word in command]
+
+
+@contextmanager
+def exiting_on_signals() -> Iterator[None]:
+    """Turn the signals that end a command into SystemExit, so that its session is closed."""
+    with ExitStack() as cleanup:
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+                cleanup.callback(signal.signal, number, signal.signal(number, lambda received, _: sys.exit(128 + received)))
+        yield
+
+
+def _has_terminal() -> bool:
+    return _is_in_foreground(0) and os.isatty(0) and os.isatty(1)
+
+
+def _is_in_foreground(descriptor: int) -> bool:
+    """Return False if reading from it would suspend this process."""
     with suppress(OSError):
-        return os.tcgetpgrp(0) == os.getpgrp()
+        return os.tcgetpgrp(descriptor) == os.getpgrp()
     return True
 
 
@@ -75,10 +103,14 @@ def _write_all(descriptor: int, data: bytes) -> None:
             data = data[os.write(descriptor, data) :]
 
 
-class _Session:
-    """The client of one command. The calling thread copies its output, and a second thread its input."""
+class SessionClient:
+    """The client of one command. The calling thread copies its output, and a second thread its input.
 
-    def __init__(self, api: FleetClient, workload: str, has_terminal: bool) -> None:
+    `streams` are the descriptors from which it reads that input, and to which it writes the standard output.
+    """
+
+    def __init__(self, api: FleetClient, workload: str, has_terminal: bool = False, streams: tuple[int, int] = (0, 1)) -> None:
+        self._input, self._output = streams
         self._api = api
         self._name = workload
         self._id = os.urandom(4).hex()
@@ -89,29 +121,31 @@ class _Session:
         self._raw_mode = ExitStack()
         self._notes = {""}
 
-    def open(self, command: list[str], memory_mib: int) -> None:
+    def open(self, route: str, **arguments: object) -> None:
+        """Start the command. Raises the errors of `FleetClient.call`."""
         term = os.environ.get("TERM", "xterm") if self._has_terminal else ""
-        self._api.call_through_election(
-            "exec.open", name=self._name, id=self._id, command=command, window=self._window(), term=term, memory_mib=memory_mib
-        )
+        self._api.call_through_election(route, name=self._name, id=self._id, window=self._window(), term=term, **arguments)
 
     def close(self) -> None:
+        """End the command, if it still runs."""
         self._closed.set()
         with suppress(termios.error):  # the terminal has hung up
             self._raw_mode.close()
         with suppress(LoggosError):  # the cluster also ends a session whose client is silent
             self._api.call("exec.close", name=self._name, id=self._id)
 
-    def follow(self) -> int:
-        """Copy the command's output until it ends, and return its exit code."""
+    def follow(self, *, waits_for_node: bool = True) -> int:
+        """Copy the command's output until it ends, and return its exit code. Raises CommandError and the client's errors."""
         offsets = [0, 0]
         began_s = time.monotonic()
         while True:
             reply = self._api.call("exec.read", retry_s=RETRY_S, name=self._name, id=self._id, offsets=offsets)
+            if reply.get("is_cut_off") and not waits_for_node:
+                raise CommandError(Situation.NEGATIVE_RESULT, reply["note"])
             if self._sender.ident is None and ("output" in reply or reply.get("is_running")):
                 self._attach()
             for stream, data in enumerate(map(b64decode, reply.get("output", ()))):
-                _write_all(stream + 1, data)
+                _write_all(2 if stream else self._output, data)
                 offsets[stream] += len(data)
             is_slow = self._has_terminal and self._sender.ident is None and time.monotonic() - began_s > SLOW_START_S
             self._note(reply.get("note") or (f"preparing the environment of {self._name}" if is_slow else ""))
@@ -150,8 +184,8 @@ class _Session:
         sent_s = time.monotonic()
         while not self._closed.is_set():
             data = b""
-            if select.select([0] if _is_in_foreground() and not is_last else [], [], [], CHECK_S)[0]:
-                data = _read_input()
+            if select.select([self._input] if _is_in_foreground(self._input) and not is_last else [], [], [], CHECK_S)[0]:
+                data = _read_input(self._input)
                 is_last = not data
             elif window == self._window() and time.monotonic() - sent_s < HEARTBEAT_S:
                 continue
@@ -163,9 +197,9 @@ class _Session:
             sent_s = time.monotonic()
 
 
-def _read_input() -> bytes:
+def _read_input(descriptor: int) -> bytes:
     try:
-        return os.read(0, SESSION_CHUNK_BYTES)
+        return os.read(descriptor, SESSION_CHUNK_BYTES)
     except OSError as error:
         if error.errno != errno.EBADF:  # nohup opens it only for writing
             raise

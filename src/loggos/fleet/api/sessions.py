@@ -22,10 +22,11 @@ from loggos.fleet.applications import prefix_of
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.commands import Apply, Stop
 from loggos.fleet.controller.step import describe_exit
-from loggos.fleet.managed.registry import is_database
+from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_WAIT_S
-from loggos.fleet.spec_levels import SPEC_LEVEL
+from loggos.fleet.spec_levels import CAPACITY_LEVEL, SPEC_LEVEL
 from loggos.fleet.table_rows import Cause, Revision, TaskState
+from loggos.fleet.uses import variable_prefix
 from loggos.fleet.workloads import Kind, Session, WorkloadSpec, scoped
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 SHELL: Final = ("/bin/sh", "-c", "command -v bash > /dev/null && exec bash; exec /bin/sh")
+TUNNEL: Final = ("python", "-P", "-m", "loggos.fleet.relay.tunnel")
 CPU_MILLI_MAX: Final = 10  # reserved, so that a session fits beside the replicas; it may use all CPU that they leave
 CLIENT_MEMORY_MIB: Final = 256  # for a session on a database, which runs only its clients
 STOP_MS_MAX: Final = 5_000  # a session is stopped only when no client waits for its result
@@ -71,6 +73,14 @@ class OpenSession(OfSession, frozen=True):
     window: tuple[_Cells, _Cells] | None = None
     term: str = ""
     memory_mib: _Offset = 0  # in place of the workload's
+
+
+class OpenDatabaseSession(OpenSession, frozen=True):
+    """Starts a session on a database as a declared `role` or as the superuser, or else the far end of a tunnel."""
+
+    role: str = ""
+    is_admin: bool = False
+    is_tunnel: bool = False
 
 
 class ReadSession(OfSession, frozen=True):
@@ -111,6 +121,7 @@ def session_spec(spec: WorkloadSpec, request: OpenSession) -> WorkloadSpec:
         secrets=spec.secrets,
         roles=spec.roles,
         uses=(spec.name,) if is_database(spec) else spec.uses,
+        used_roles=spec.used_roles,
         bucket=spec.bucket,
         bucket_url=spec.bucket_url,
         may_submit=spec.may_submit,
@@ -125,8 +136,28 @@ def session_spec(spec: WorkloadSpec, request: OpenSession) -> WorkloadSpec:
     )
 
 
+def database_session_spec(database: WorkloadSpec, request: OpenDatabaseSession) -> WorkloadSpec:
+    """Return the task of such a session. Raises ApiError."""
+    name = database.name
+    if not is_database(database) or (request.is_admin and not managed_of(database).has_superuser):
+        raise ApiError(f"{name} is not a database{' with a superuser' * request.is_admin}: see `loggos db ls`", 409)
+    if request.is_admin and (request.role or request.is_tunnel):
+        raise ApiError("the superuser has no other role, and no tunnel")
+    declared = [role for role, _ in database.database_roles]
+    if request.role and request.role not in declared:
+        choice = f"choose from {', '.join(declared)}" if declared else "add it to `roles` in its fleet file"
+        raise ApiError(f"{name} declares no role {request.role[:80]!r}: {choice}", 409)
+    spec = session_spec(database, request)
+    return replace(
+        spec,
+        command=(*TUNNEL, variable_prefix(spec, name)) if request.is_tunnel else spec.command,
+        used_roles=((name, request.role),) if request.role else (),
+        session=Session(name, request.window or (), request.term, request.is_admin),
+    )
+
+
 class SessionApi:
-    """Serves the routes `exec.*`. `exchange` sends a request to the shim of one of this node's tasks."""
+    """Serves the routes `exec.*` and `db.session`. `exchange` sends a request to the shim of one of this node's tasks."""
 
     def __init__(self, context: Agent, exchange: Exchange) -> None:
         self._context = context
@@ -134,6 +165,7 @@ class SessionApi:
         self.routes: Routes = {
             "exec.target": Route(FleetRight.EXEC, FindTarget, self._target),
             "exec.open": Route(FleetRight.EXEC, OpenSession, self._open),
+            "db.session": Route(FleetRight.EXEC, OpenDatabaseSession, self._open_database),
             "exec.read": Route(FleetRight.EXEC, ReadSession, self._read),
             "exec.write": Route(FleetRight.EXEC, WriteSession, self._write),
             "exec.close": Route(FleetRight.EXEC, OfSession, self._close),
@@ -151,21 +183,35 @@ class SessionApi:
         return min(specs, key=lambda spec: (spec.name != scoped(name, "web"), spec.code is None, spec.kind, not spec.routes)).name
 
     async def _open(self, call: Call, arguments: OpenSession) -> None:
+        if (level := self._context.log.level) < SPEC_LEVEL:
+            raise level_not_active_error("`loggos fleet exec`", SPEC_LEVEL, level)
+        await self._start(call, arguments, "fleet exec", lambda source: session_spec(source, arguments))
+
+    async def _open_database(self, call: Call, arguments: OpenDatabaseSession) -> None:
+        if (level := self._context.log.level) < CAPACITY_LEVEL:
+            raise level_not_active_error("this session on a database", CAPACITY_LEVEL, level)
+        if arguments.is_admin:
+            require(self._context.access, call, FleetRight.SUPERUSER, arguments.name)
+        action = "db admin" if arguments.is_admin else "db tunnel" if arguments.is_tunnel else "fleet exec"
+        await self._start(call, arguments, action, lambda source: database_session_spec(source, arguments))
+
+    async def _start(
+        self, call: Call, arguments: OpenSession, action: str, derive: Callable[[WorkloadSpec], WorkloadSpec]
+    ) -> None:
         context = self._context
-        if context.log.level < SPEC_LEVEL:
-            raise level_not_active_error("`loggos fleet exec`", SPEC_LEVEL, context.log.level)
         if arguments.task_name in context.machine.workloads:
             self._own_rows(call, arguments)
             return
         rows = find_rows(context.machine, call, arguments.name)
         revision = rows.revisions[rows.workload.revision]
         self._check_source(call, revision)
-        spec = session_spec(revision.spec, arguments)
+        spec = derive(revision.spec)
         for refusal in impossible_resources([spec], list(context.machine.nodes)):
             raise ApiError(refusal.reason, 409)
         # Before the commit, because a command whose outcome is unknown may still run.
         details = {"workload": rows.name, "revision": revision.number, "session": spec.name, "command": list(spec.command)}
-        context.access.record_administration(call.principal, "fleet exec", call.client, **details)
+        details |= {"role": role for name, role in spec.used_roles if name == rows.name}
+        context.access.record_administration(call.principal, action, call.client, **details)
         await commit(context, Apply((spec,), user=call.principal.name))
 
     def _check_source(self, call: Call, revision: Revision) -> None:
@@ -183,6 +229,8 @@ class SessionApi:
             rows = rows_of(machine, workload)
             is_owner = rows.revisions[workload.revision].user == call.principal.name
             if is_owner and rows.spec.session is not None and rows.spec.session.workload == arguments.name:
+                if rows.spec.session.is_admin:  # so that a revoked grant ends it
+                    require(self._context.access, call, FleetRight.SUPERUSER, arguments.name)
                 return rows
         raise ApiError(f"the session {arguments.task_name} has ended, or is another user's: start another", 404)
 
@@ -199,7 +247,7 @@ class SessionApi:
             return {"note": f"waiting for a node (--memory asks for less). {task.reason}"}
         if task.state is not TaskState.ENDED:
             note = f"node {task.node} does not respond" if rows.is_cut_off(task) else ""
-            return {"note": note, "is_running": task.state is TaskState.RUNNING}
+            return {"note": note, "is_cut_off": bool(note), "is_running": task.state is TaskState.RUNNING}
         is_plain = task.exit is not None and task.exit.cause is Cause.EXITED and not task.exit.detail
         what = describe_exit(task) if task.node else "found no node"
         return {"exit_code": code, "note": "" if is_plain else f"the command {what}"}

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.fleet.postgres.names import OWNER
 from loggos.fleet.postgres.programs import DatabaseError, run
 
 if TYPE_CHECKING:
@@ -30,6 +31,18 @@ LOCK_S: Final = 10  # a prepared transaction keeps its locks through a recovery
 RETRY_S: Final = 15  # between the attempts at an extension that cannot be created
 _PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
 _SUFFIXES: Final = ("", ".so", ".dylib")
+# A dump fills the configuration tables of extensions, such as PostGIS's spatial_ref_sys, so the owner must be able to. A table
+# with row security or a column for a role is left out: it may name the user of a job, as those of pg_cron and TimescaleDB do.
+GRANT_CONFIGURATION: Final = f"""
+SET search_path = pg_catalog;
+WITH configuration AS (
+    SELECT t.oid FROM pg_extension JOIN pg_class t ON t.oid = ANY(extconfig)
+    WHERE NOT relrowsecurity AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = t.oid AND atttypid = 'regrole'::regtype))
+SELECT format('GRANT USAGE ON SCHEMA %s TO {OWNER}', relnamespace::regnamespace),
+    format('GRANT SELECT, UPDATE%s ON %s TO {OWNER}', CASE relkind WHEN 'S' THEN '' ELSE ', INSERT, DELETE' END, oid::regclass)
+FROM pg_class WHERE NOT has_table_privilege('{OWNER}', oid, 'UPDATE') AND (oid IN (TABLE configuration) OR relkind = 'S'
+    AND oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refobjid IN (TABLE configuration))) \\gexec
+"""
 
 logger = logging.getLogger("loggos.fleet.postgres")
 
@@ -92,9 +105,10 @@ def create_extensions(server: Server, names: Sequence[str]) -> dict[str, str]:
     """Create the missing extensions, each by itself, and return PostgreSQL's error for each one that has failed."""
     failures = {}
     for name in names:
-        statements = f"SET search_path = public; SET lock_timeout = '{LOCK_S}s'; SET default_transaction_read_only = off;\n"
+        statements = f"SET ROLE NONE; SET search_path = public; SET lock_timeout = '{LOCK_S}s'; "
+        statements += "SET default_transaction_read_only = off;\n"
         try:
-            server.sql(f'{statements}CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n', CREATE_S)
+            server.sql(f'{statements}CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n{GRANT_CONFIGURATION}', CREATE_S)
         except DatabaseError as error:
             failures[name] = str(error).rpartition("ERROR: ")[2].removesuffix(".")
     return failures

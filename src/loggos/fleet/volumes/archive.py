@@ -87,13 +87,17 @@ def _scan(top: Path, paths: Sequence[str], entries: Entries) -> dict[str, _State
 
 
 def _chunks(path: Path, size: int) -> Iterator[bytes]:
+    """Yield the first `size` bytes of a file. Raises EOFError if it has fewer."""
     with path.open("rb") as file:
-        for offset in range(0, size, CHUNK_BYTES):
-            yield file.read(min(CHUNK_BYTES, size - offset))
+        while size:
+            if not (chunk := file.read(min(CHUNK_BYTES, size))):
+                raise EOFError
+            size -= len(chunk)
+            yield chunk
 
 
 def _write_entry(output: IO[bytes], top: Path, name: str, state: _State) -> int:
-    """Write a file, directory or link, and return the checksum of its content. Raises FileNotFoundError."""
+    """Write a file, directory or link, and return the checksum of its content."""
     path = top / name
     status = path.lstat()
     entry = tarfile.TarInfo(name)
@@ -138,7 +142,7 @@ def _try_packing(archive: Path, top: Path, scan: Callable[[], dict[str, _State]]
         for name, state in before.items():
             if stat.S_ISREG(state.mode) and _checksum(top / name, state.size) != checksums[name]:
                 return [name]
-    except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
+    except (EOFError, FileNotFoundError, IsADirectoryError, NotADirectoryError):
         return [name]
     after = scan()
     changed = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))

@@ -1,0 +1,100 @@
+"""`loggos db psql`, `dump` and `import`: PostgreSQL's clients, which run on a node."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import nullcontext
+from typing import Annotated, Final
+
+from typer import Argument, Option
+
+from loggos.base.errors import InputError
+from loggos.base.retrying import poll
+from loggos.cli.db_views import find_database, status_client
+from loggos.cli.exit_codes import CommandError, Situation, warn
+from loggos.cli.fleet.session import exec_command, run_database_session
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+
+FAILOVER_S: Final = 35.0
+
+DatabaseName = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
+RoleOption = Annotated[str, Option("--role", metavar="NAME", show_default=False, help="Sign in as this role of the fleet file")]
+_Admin = Annotated[bool, Option("--admin", help="Sign in as the superuser. This needs the grant superuser, and is audited")]
+
+
+def psql(
+    name: DatabaseName,
+    options: Annotated[list[str] | None, Argument(metavar="-- OPTIONS", help="The options of psql")] = None,
+    admin: _Admin = False,
+    role: RoleOption = "",
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+) -> None:
+    """Run psql on the primary, as the database's owner.
+
+    It runs on a node, so give it files on standard input. Such a script stops at its first error. The exit code is psql's.
+
+    Example: loggos db psql notes.db -- --single-transaction < dump.sql
+    """
+    if admin and role:
+        raise InputError("--admin and --role name different users: leave out one")
+    command = ["psql", *([] if os.isatty(0) else ["--set=ON_ERROR_STOP=1"]), *(options or ())]
+    if admin or role:
+        run_database_session(cluster, running_database(cluster, name), command, is_admin=admin, role=role)
+    exec_command(running_database(cluster, name), command, cluster=cluster)
+
+
+def dump(
+    name: DatabaseName,
+    options: Annotated[list[str] | None, Argument(metavar="-- OPTIONS", help="The options of pg_dump")] = None,
+    admin: _Admin = False,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+) -> None:
+    """Write a database to standard output with pg_dump.
+
+    The dump has no owners and grants, and fails on what the owner may not read. With --admin, it has everything.
+
+    Example: loggos db dump notes.db > dump.sql
+    """
+    if any(option.startswith(("-f", "--file")) for option in options or ()):
+        raise InputError("pg_dump runs on a node, where its file would be deleted: write `> FILE` instead")
+    if admin:
+        run_database_session(cluster, running_database(cluster, name), ["pg_dump", *(options or ())], is_admin=True, no_tty=True)
+    command = ["pg_dump", "--no-owner", "--no-privileges", *(options or ())]
+    exec_command(running_database(cluster, name), command, no_tty=True, cluster=cluster)
+
+
+def import_dump(
+    name: DatabaseName,
+    file: Annotated[str, Argument(metavar="FILE", help="A dump of pg_dump: plain, custom or tar. - is standard input")],
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Load a dump from any PostgreSQL, whole or not at all.
+
+    The application's role gets all objects, whoever owned them. The dump runs as the superuser, which needs that grant.
+
+    Example: loggos db import notes.db latest.dump
+    """
+    if os.path.isdir(file):
+        raise InputError(f"{file} is a directory: run `pg_restore -f - {file} | loggos db import {name} -`")
+    try:
+        opened = nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb")  # noqa: SIM115
+    except OSError as error:
+        raise InputError(f"cannot read {file}: {error.strerror}") from None
+    with opened as source:
+        command = ["import", *(["--json"] if as_json else [])]
+        run_database_session(cluster, running_database(cluster, name), command, is_admin=True, no_tty=True, stdin=source.fileno())
+
+
+def running_database(cluster: str, name: str) -> str:
+    """Return the name if it is that of a database with a primary, for which this waits as long as a fail-over takes."""
+    admin = status_client(cluster)
+    view = find_database(admin, name)
+    if view.state == "stopped":
+        raise CommandError(Situation.REJECTED, f"{name} is stopped: apply its fleet file to start it")
+    if view.primary is None:
+        warn(f"{name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
+        if not poll(lambda: find_database(admin, name).primary, FAILOVER_S, 1):
+            raise CommandError(Situation.REJECTED, f"{name} has no primary: see `loggos fleet why {name}`")
+    return name

@@ -1,0 +1,145 @@
+"""Carries many TCP connections over one stream: the standard input and output of a session (docs/decisions/0102).
+
+    python -m loggos.fleet.relay.tunnel PREFIX
+
+This program is the far end. It writes one line, the `Login` of the service whose variables begin with PREFIX, and then frames.
+A connection may have WINDOW frames of data unacknowledged, so one whose reader is slow holds up no other, and fills no memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import struct
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import IntEnum
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+DATA_BYTES_MAX: Final = 32 << 10
+WINDOW: Final = 8
+ACKNOWLEDGED: Final = WINDOW // 2  # frames by one acknowledgement, since each costs a call of the fleet's API
+_HEAD: Final = struct.Struct("!IBH")  # the connection's number, the kind, and the length of the data
+
+Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
+
+
+class _Kind(IntEnum):
+    OPEN = 0
+    DATA = 1  # without any, it is the end of that direction
+    ACKNOWLEDGE = 2
+    CLOSE = 3
+
+
+class Login(msgspec.Struct, frozen=True):
+    """The URL that works on the node, the address and the path in it that are the node's, and the certificate at that path."""
+
+    url: str
+    address: str
+    ca_file: str = ""
+    ca: str = ""
+
+
+@dataclass(slots=True)
+class _Connection:
+    received: asyncio.Queue[bytes | None] = field(default_factory=asyncio.Queue)  # None once the other end has closed it
+    window: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, WINDOW))
+
+
+class Tunnel:
+    """One end of a tunnel, which writes to the other with `write`. Its connections run in `tasks`."""
+
+    def __init__(self, write: Callable[[bytes], None], tasks: asyncio.TaskGroup) -> None:
+        self._write = write
+        self._tasks = tasks
+        self._connections: dict[int, _Connection] = {}
+        self._last_number = 0
+
+    def open(self, connect: Connect) -> asyncio.Task[None]:
+        """Have the far end open a connection, and join it to that of `connect`. The result ends with them."""
+        self._last_number += 1
+        self._send(self._last_number, _Kind.OPEN)
+        return self._start(self._last_number, connect)
+
+    async def receive(self, frames: asyncio.StreamReader, connect: Connect | None = None) -> None:
+        """Handle the other end's frames. Only the far end has `connect`. Raises EOFError or OSError when the stream ends."""
+        while True:
+            number, kind, length = _HEAD.unpack(await frames.readexactly(_HEAD.size))
+            data = await frames.readexactly(length)
+            connection = self._connections.get(number)
+            if kind == _Kind.OPEN and connect is not None:
+                self._start(number, connect)
+            elif kind == _Kind.ACKNOWLEDGE and connection is not None:
+                for _ in range(ACKNOWLEDGED):
+                    connection.window.release()
+            elif connection is not None:
+                connection.received.put_nowait(data if kind == _Kind.DATA else None)
+
+    def _send(self, number: int, kind: _Kind, data: bytes = b"") -> None:
+        self._write(_HEAD.pack(number, kind, len(data)) + data)
+
+    def _start(self, number: int, connect: Connect) -> asyncio.Task[None]:
+        self._connections[number] = _Connection()
+        return self._tasks.create_task(self._carry(number, connect))
+
+    async def _carry(self, number: int, connect: Connect) -> None:
+        with suppress(OSError):
+            reader, writer = await connect()
+            sending = self._tasks.create_task(self._send_data(number, reader))
+            try:
+                await self._deliver(number, writer, sending)
+                writer.close()
+                await writer.wait_closed()
+            finally:
+                sending.cancel()
+                writer.transport.abort()
+        del self._connections[number]
+        self._send(number, _Kind.CLOSE)
+
+    async def _send_data(self, number: int, reader: asyncio.StreamReader) -> None:
+        connection = self._connections[number]
+        try:
+            while await connection.window.acquire() and (data := await reader.read(DATA_BYTES_MAX)):
+                self._send(number, _Kind.DATA, data)
+            self._send(number, _Kind.DATA)
+        except OSError:
+            connection.received.put_nowait(None)
+
+    async def _deliver(self, number: int, writer: asyncio.StreamWriter, sending: asyncio.Task[None]) -> None:
+        delivered = 0
+        while (data := await self._connections[number].received.get()) is not None:
+            if not data:
+                if sending.done():
+                    return
+                writer.write_eof()
+                continue
+            writer.write(data)
+            await writer.drain()
+            delivered += 1
+            if delivered % ACKNOWLEDGED == 0:
+                self._send(number, _Kind.ACKNOWLEDGE)
+
+
+async def _serve(prefix: str) -> None:
+    url, address, ca_file = (os.environ.get(f"{prefix}_{part}", "") for part in ("URL", "ADDRESS", "CA_FILE"))
+    host, _, port = address.rpartition(":")
+    loop = asyncio.get_running_loop()
+    frames = asyncio.StreamReader()
+    await loop.connect_read_pipe(partial(asyncio.StreamReaderProtocol, frames), sys.stdin)
+    output, _ = await loop.connect_write_pipe(asyncio.Protocol, sys.stdout)
+    output.write(msgspec.json.encode(Login(url, address, ca_file, ca_file and Path(ca_file).read_text())) + b"\n")
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            await Tunnel(output.write, tasks).receive(frames, partial(asyncio.open_connection, host, int(port)))
+    except* EOFError:
+        pass
+
+
+if __name__ == "__main__":
+    asyncio.run(_serve(sys.argv[1]))
