@@ -55,6 +55,7 @@ from loggos.node.registrations.state_machine import Address
 from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
 from loggos.operations.databases.archive_api import ArchiveApi
+from loggos.operations.databases.drill_api import DrillApi
 from loggos.operations.databases.shrinking import release_sole_primaries
 from loggos.operations.databases.switchover_api import SwitchoverApi
 from loggos.operations.databases.znodes import read_znode
@@ -143,7 +144,7 @@ class AgentProcess(NodeChild):
         uploads = CodeApi(self.code_store, self._archive_rights, self.private_directory, has_other_node)
         certificates = CertificateApi(agent, self._certificates)
         self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
-        databases = self._database_archives, self._rotations, SwitchoverApi(agent, self.databases)
+        databases = self._database_archives, self._rotations, SwitchoverApi(agent, self.databases), DrillApi(agent, self.code_store)
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         return [*history, *databases, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
 

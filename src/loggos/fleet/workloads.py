@@ -130,6 +130,7 @@ class Session(Record, frozen=True):
     window: tuple[int, ...] = ()  # the rows and columns of its terminal, if it has one
     term: str = ""  # $TERM
     is_admin: bool = False  # on a database: it signs in as the superuser
+    is_drill: bool = False  # it restores a copy of a database, and `workload` only names its identity
 
 
 class Acme(Record, frozen=True):
@@ -233,6 +234,7 @@ class WorkloadSpec(Record, frozen=True):
     objective: Objective | None = None
     database_roles: Pairs = ()  # that a database has besides its owner, each with its access
     used_roles: Pairs = ()  # the databases among `uses` to which it signs in as such a role, each with that role
+    drill_query: str = ""  # that the restored copy of a database must pass
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

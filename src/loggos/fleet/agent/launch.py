@@ -32,7 +32,7 @@ class LaunchError(LoggosError):
 def account_of(spec: WorkloadSpec) -> str:
     """Return the runner's account under which the tasks of a workload run."""
     if suffix := managed_of(spec).account_suffix:  # It is isolated like an application's, whose name contains no dot.
-        return APPLICATION_PREFIX + spec.name + suffix
+        return APPLICATION_PREFIX + spec.acts_as + suffix
     if spec.application:
         return APPLICATION_PREFIX + spec.application
     return spec.acts_as if spec.acts_as in BUILT_IN else TASKS_ACCOUNT
@@ -63,6 +63,7 @@ def first_launch(task: Task, spec: WorkloadSpec, count: int, node_environment: M
         name=spec.name,
         account=account_of(spec),
         is_session=spec.session is not None,
+        is_unprivileged=managed.is_unprivileged,
         window=spec.session.window if spec.session else (),
         command=spec.command,
         cpu_milli=spec.resources.cpu_milli,

@@ -131,6 +131,8 @@ class Managed:
     memory_caveat = ""  # why its reservation is never lowered by its use
     slow_starts = ""  # what keeps a replica from being ready, in words that can follow "as during"
     flush_route = ""  # the call that brings its archive up to date before a backup
+    is_drilled = False  # restore drills test its archive
+    is_unprivileged = False  # its command never runs as root
     has_environment = False
     # A built-in service runs this command of Loggos, which reloads its profile and answers the runner's watchdog. A cluster has
     # one, which belongs to no project. Its workload and its account have the name of its table.

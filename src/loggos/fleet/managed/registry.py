@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
+from loggos.fleet.postgres.drill_task import DRILL
 from loggos.fleet.postgres.service import POSTGRES
 from loggos.fleet.proxy.service import PROXY_SERVICE
 
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 
 DATABASES: Final[tuple[Managed, ...]] = (POSTGRES,)
 BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}  # by the name of its one workload
-MANAGED: Final = (*DATABASES, *BUILT_IN.values())
+MANAGED: Final = (*DATABASES, *BUILT_IN.values(), DRILL)
 UNMANAGED: Final = Managed()
 
 

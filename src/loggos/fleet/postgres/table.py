@@ -20,7 +20,7 @@ from loggos.fleet.trials import NO_TRIAL_MS
 from loggos.fleet.workloads import Kind, Postgres, VolumeSpec, WorkloadSpec
 
 POSTGRES_KEYS: Final = (
-    "replicas", "version", "memory", "size", "settings", "extensions", "retention",
+    "replicas", "version", "memory", "size", "settings", "extensions", "retention", "drill_query",
     "cpu", "cpu_limit", *PLACEMENT_KEYS, "spread", "start_timeout", "stop_timeout",
 )  # fmt: skip
 MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
@@ -49,6 +49,7 @@ def expand(name: str, section: Section) -> WorkloadSpec:
         spec,
         application=scope_of(name),
         postgres=postgres,
+        drill_query=section.get("drill_query", parse_text, ""),
         command=("python", "-m", "loggos.fleet.postgres.launcher"),
         count=section.integer("replicas", 1, REPLICAS_MAX, 1),
         timing=replace(spec.timing, healthy_ms=NO_TRIAL_MS),

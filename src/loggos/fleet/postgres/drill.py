@@ -1,0 +1,188 @@
+"""The main process of a drill's task. It recovers the newest base backup in its bucket, and checks the copy.
+
+The copy is in the task's working directory, which the runner deletes. It listens only on a socket in there.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.sizes import format_size
+from loggos.fleet.postgres.archive import Archive
+from loggos.fleet.postgres.bootstrap import set_passwords
+from loggos.fleet.postgres.drill_task import MEMORY_MIB, READY, Message, Report, Request
+from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.names import API_USER, DATABASE, OWNER, REPLICATOR, SUPERUSER
+from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
+from loggos.fleet.postgres.recovery import GapError, last_commit, recover_from, running, watching
+
+RESERVE_BYTES: Final = 512 << 20  # stays free, which is more than a node needs to take further tasks
+QUERY_S: Final = 600
+_DATA: Final = Path("pgdata")
+_PORT: Final = "5432"  # only names the socket
+_SETTINGS: Final = {
+    # Nothing in the copy acts by itself. Background workers are how subscriptions, pg_cron and the like would.
+    "archive_mode": "off",
+    "archive_cleanup_command": "",
+    "recovery_end_command": "",
+    "max_worker_processes": "0",
+    "autovacuum": "off",
+    "synchronous_standby_names": "",
+    "listen_addresses": "",
+    "unix_socket_directories": ".",
+    "ssl": "off",
+    # No setting of the owner's may hide damage, or exceed the task's memory.
+    "ignore_checksum_failure": "off",
+    "ignore_invalid_pages": "off",
+    "zero_damaged_pages": "off",
+    "shared_buffers": f"{MEMORY_MIB // 4}MB",
+    "maintenance_work_mem": f"{MEMORY_MIB // 8}MB",
+    "work_mem": "4MB",
+    "wal_buffers": "4MB",
+    "huge_pages": "off",
+    "dynamic_shared_memory_type": "mmap",  # so that a kill leaves nothing in /dev/shm
+}
+_SUPERUSER_OPTIONS: Final = (
+    "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=60s -c default_transaction_read_only=off "
+    "-c session_replication_role=replica"  # so that no event trigger runs
+)
+# pg_amcheck opens only tables and B-trees, and takes an empty file for an empty table.
+_LOST_FILES: Final = """
+SELECT format('the file of %s is %s', oid::regclass, CASE WHEN size IS NULL THEN 'missing' ELSE 'empty' END)
+FROM pg_class, pg_relation_filepath(oid) path, pg_stat_file(path, true)
+WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AND relpages > 0 AND reltuples > 0) LIMIT 1
+"""
+_NOT_THE_BACKUP: Final = re.compile(r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available")
+
+Send = Callable[[Message], None]
+
+
+class _Copy:
+    """A recovered data directory. Its methods raise DatabaseError."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._bin = instance.bin
+        # A socket's path may have 107 bytes.
+        self._host = str((Path("/proc/self/cwd") if os.path.exists("/proc/self/cwd") else Path.cwd()) / _DATA)
+
+    def _login(self, user: str, options: str) -> dict[str, str]:
+        return {"PGHOST": self._host, "PGPORT": _PORT, "PGUSER": user, "PGOPTIONS": options, "PGCLIENTENCODING": "UTF8"}
+
+    def _sql(self, text: str, user: str = SUPERUSER, options: str = _SUPERUSER_OPTIONS) -> str:
+        return run([self._bin / "psql", "-XAtqw", f"--dbname={DATABASE}", f"--command={text}"], env=self._login(user, options))
+
+    def _check(self, program: str, *options: str) -> None:
+        """Run a checker, which may list any amount of damage, and raise the beginning of what it says."""
+        with open("check.log", "w+", errors="replace") as output:
+            login = self._login(SUPERUSER, _SUPERUSER_OPTIONS)
+            if subprocess.call([self._bin / program, *options], env=login, stdout=output, stderr=output):
+                output.seek(0)
+                said = output.read(4_000).partition("Checksum operation")[0].partition("query was")[0]
+                raise DatabaseError(f"{program} has found damage: {' '.join(said.replace(f'{program}: ', '').split())}")
+
+    def check_relations(self) -> None:
+        """Check that each relation has its file, each table is well-formed, and each B-tree has all rows of its table."""
+        if lost := self._sql(_LOST_FILES):
+            raise DatabaseError(lost)
+        if not self._sql("SELECT name FROM pg_available_extensions WHERE name = 'amcheck'"):
+            raise DatabaseError("this machine has no extension amcheck: install PostgreSQL's contrib package on every node")
+        self._check("pg_amcheck", "--all", "--install-missing", "--heapallindexed")
+
+    def check_query(self, query: str) -> None:
+        """Run the owner's query as the application."""
+        options = f"-c default_transaction_read_only=on -c statement_timeout={QUERY_S}s"
+        try:
+            row = self._sql(f"SELECT 'row', * FROM (\n{query.strip().rstrip(';')}\n) drill_query LIMIT 1", OWNER, options)
+        except DatabaseError as error:
+            raise DatabaseError(f"drill_query has failed: {str(error).partition('ERROR: ')[2] or error}") from None
+        if result := {"": "no rows", "row|f": "false", "row|0": "0", "row|": "NULL"}.get(row):
+            raise DatabaseError(f"drill_query has returned {result}")
+
+    def check_pages(self) -> None:
+        """Check the checksum of every page, once PostgreSQL has stopped."""
+        self._check("pg_checksums", "--check", str(_DATA))
+
+
+def drill(request: Request, archive: Archive, send: Send) -> Report:
+    """Recover and check the copy. There is no second base backup to fall back on. Raises DatabaseError."""
+    began_s = time.monotonic()
+    rules = Path("pg_hba.conf").absolute()
+    rules.write_text("local all all trust\n")
+    settings = _SETTINGS | {"hba_file": str(rules)}
+    passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
+    instance = Instance(request.name, request.postgres, 0, 1, MEMORY_MIB, 2_048, passwords, is_secured=False)
+    backups = archive.backups()
+    if not backups:
+        raise DatabaseError("its archive has no complete base backup")
+    if backups[-1].defect:
+        raise DatabaseError(f"the base backup {backups[-1].id} cannot be used, because {backups[-1].defect}")
+    instance = recover_from(instance, archive, backups[-1], _DATA, 0, settings, lambda *progress: send(Message(*progress)))
+    committed = last_commit()
+    set_passwords(instance, _DATA)
+    copy = _Copy(instance)
+    with running(instance, _DATA, settings):
+        report = Report(recovery_ms=round((time.monotonic() - began_s) * 1000))
+        send(Message("checking the tables and indexes"))
+        copy.check_relations()
+        if request.query:
+            send(Message("running drill_query"))
+            copy.check_query(request.query)
+    send(Message("checking the pages"))
+    copy.check_pages()
+    return replace(report, last_commit_ms=round(committed.timestamp() * 1000) if committed else 0)
+
+
+def _send(message: Message) -> None:
+    with suppress(OSError):  # the task is being stopped
+        os.write(sys.stdout.fileno(), msgspec.json.encode(message) + b"\n")
+
+
+def _require_room(needed_bytes: int) -> None:
+    """End the task, whose other processes the runner then kills, before it can fill the node's disk."""
+    free_bytes = shutil.disk_usage(".").free
+    if free_bytes < needed_bytes + RESERVE_BYTES:
+        need = f"{format_size(needed_bytes)} besides a reserve" if needed_bytes else "a reserve"
+        where = f"node {os.environ['LOGGOS_NODE']} has {format_size(free_bytes)} free"
+        error = f"there is no room for the copy: {where}, and it needs {need} of {format_size(RESERVE_BYTES)}"
+        _send(Message(report=Report(error)))
+        os._exit(0)
+
+
+def main() -> None:
+    """Carry out the request on standard input."""
+    os.umask(0o077)
+    # With a service that does not exist, libpq in the copy connects to nothing, as dblink and postgres_fdw would.
+    os.environ.update(PORT=_PORT, PORT_PATRONI="0", PGSERVICE="a drill connects to no other server")
+    request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Request)
+    try:
+        find_programs()
+        _require_room(request.disk_bytes)
+        _send(Message(READY))
+        sys.stdin.buffer.read()
+        archive = Archive(os.environ["AWS_STORAGE_BUCKET_NAME"])
+        try:
+            with watching(lambda: _require_room(0)):
+                report = drill(request, archive, _send)
+        except DatabaseError:
+            archive.last_generation()  # An outage of Loggos files would look like damage.
+            raise
+    except DatabaseError as error:
+        report = Report(error.cause if isinstance(error, GapError) else str(error), not _NOT_THE_BACKUP.search(str(error)))
+    _send(Message(report=report))
+
+
+if __name__ == "__main__":
+    main()
