@@ -54,6 +54,7 @@ from loggos.node.config import is_loopback
 from loggos.node.registrations.state_machine import Address
 from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
+from loggos.operations.databases.activity import StatementsApi
 from loggos.operations.databases.archive_api import ArchiveApi
 from loggos.operations.databases.drill_api import DrillApi
 from loggos.operations.databases.shrinking import release_sole_primaries
@@ -133,6 +134,7 @@ class AgentProcess(NodeChild):
         sessions = SessionApi(agent, runner.exchange)
         endpoints = next(component for component in components if isinstance(component, Endpoints))
         history = history_components(agent, self.private_directory, endpoints.collect_traffic, self.code_store)
+        history.append(StatementsApi(agent, self.databases))
         history.append(MeasureApi(agent, endpoints, MeasureHost(agent, runner)))
 
         def has_other_node() -> bool:

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Annotated, Final
 
+from msgspec.structs import asdict
 from typer import Argument
 
 from loggos.base.retrying import poll
-from loggos.base.sizes import format_size
+from loggos.cli import db_output
 from loggos.cli.connection import fleet_client
 from loggos.cli.db_restore import delete_archive, restore
 from loggos.cli.db_rotate import rotate
 from loggos.cli.db_sessions import dump, import_dump, psql
 from loggos.cli.db_tunnel import tunnel
-from loggos.cli.db_views import find_database, list_databases, status_client
+from loggos.cli.db_views import find_database, list_databases, slowest_statements, status_client
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
@@ -37,23 +37,23 @@ def ls(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) ->
     if as_json:
         text.print_json(listed)
     elif listed.databases:
-        columns = ("name", "state", "instances", "primary", "lag", "last base backup")
-        print(*text.table(columns, list(map(_cells, listed.databases))), sep="\n")
+        print(*text.table(db_output.COLUMNS, list(map(db_output.cells, listed.databases))), sep="\n")
     else:
         print("There are no databases. Add [postgres.NAME] to a fleet file, and apply it.")
 
 
 @db_app.command()
 def show(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
-    """Show a database's instances, and the times to which it can be restored.
+    """Show a database's health, its instances, its slowest statements, and the times to which it can be restored.
 
     Example: loggos db show notes.db
     """
     view = find_database(status_client(cluster), name)
+    slowest = slowest_statements(cluster, view)
     if as_json:
-        text.print_json(view)
+        text.print_json({**asdict(view), "statements": slowest.statements})
     else:
-        print(*_lines(view), sep="\n")
+        print(*db_output.lines(view, slowest), sep="\n")
 
 
 db_app.command()(psql)
@@ -75,7 +75,7 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
     former = view.primary
     if len(view.instances) == 1:
         raise CommandError(Situation.REJECTED, f"{name} has no standby: set `replicas = 3` in its fleet file, and apply it")
-    if former is None or not view.is_writable:
+    if former is None or view.state in ("starting", "read-only"):
         raise CommandError(Situation.REJECTED, f"{name} cannot switch over while it is {view.state}: see `loggos db show {name}`")
 
     def has_switched(found: DatabaseView) -> bool:
@@ -95,34 +95,3 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
 db_app.command()(rotate)
 db_app.command()(restore)
 db_app.command("delete-archive")(delete_archive)
-
-
-def _lag(lag_bytes: int | None) -> str:
-    return "" if lag_bytes is None else format_size(lag_bytes)
-
-
-def _moment(wall_ms: int) -> str:
-    return text.moment(wall_ms, with_zone=True) if wall_ms else "none yet"
-
-
-def _cells(view: DatabaseView) -> list[str]:
-    primary = f"node {view.primary.node}" if view.primary else "none"
-    backup = _moment(view.archive.base_backup_ms) + " (the archive is failing)" * bool(view.archive.failure)
-    return [view.name, view.state, f"{view.working}/{len(view.instances)}", primary, _lag(view.lag_bytes), backup]
-
-
-def _lines(view: DatabaseView) -> Iterator[str]:
-    archive = view.archive
-    yield f"{text.styled(view.name, bold=True)}: {text.coloured(view.state)}"
-    yield text.wrapped(", ".join(view.used_by) or "nothing", "used by           ")
-    yield f"earliest restore  {_moment(archive.earliest_ms)}"
-    yield f"last archived     {_moment(archive.latest_ms)}"
-    yield f"last base backup  {_moment(archive.base_backup_ms)}"
-    rows = [
-        (str(each.replica), str(each.node or ""), each.role, each.state, str(each.timeline or ""), _lag(each.lag_bytes))
-        for each in view.instances
-    ]
-    if rows:
-        yield from ("", *text.table(("replica", "node", "role", "state", "timeline", "lag"), rows))
-    for trouble in filter(None, (*view.waiting, view.failover_obstacle, *view.warnings, archive.failure)):
-        yield from ("", text.wrapped(trouble, "! "))

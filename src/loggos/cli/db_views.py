@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
+from loggos.base.errors import LoggosError
+from loggos.base.retrying import poll
 from loggos.cli.cluster_choice import managed_target
-from loggos.cli.connection import admin_addresses
+from loggos.cli.connection import admin_addresses, fleet_client
 from loggos.cli.exit_codes import Situation
 from loggos.cli.fleet import text
 from loggos.client.admin_api import AdminClient
-from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView
+from loggos.fleet.managed.views import PAGE, DatabaseList, DatabaseView, Statements
+
+FIRST_COMMIT_S: Final = 5.0  # for which a command waits for the test commit of a primary that has just started
+STATEMENTS_S: Final = 8.0
 
 
 def status_client(cluster: str) -> AdminClient:
@@ -18,9 +25,13 @@ def status_client(cluster: str) -> AdminClient:
     return AdminClient(admin_addresses(target.hosts, target.profile), target.profile)
 
 
+def _is_settled(listed: DatabaseList) -> bool:
+    return not any(each.primary and each.state == "starting" for each in listed.databases)
+
+
 def list_databases(admin: AdminClient) -> DatabaseList:
     """Return the databases that the user may view, and warn if the list is not current."""
-    listed = msgspec.convert(admin.read_page(PAGE), DatabaseList)
+    listed = poll(lambda: msgspec.convert(admin.read_page(PAGE), DatabaseList), FIRST_COMMIT_S, 0.25, until=_is_settled)
     text.warn_if_stale(listed.is_current)
     return listed
 
@@ -31,3 +42,14 @@ def find_database(admin: AdminClient, name: str) -> DatabaseView:
         if view.name == name:
             return view
     raise Situation.NOT_FOUND.error(kind="database", name=text.one_line(name), command="loggos db ls")
+
+
+def slowest_statements(cluster: str, view: DatabaseView) -> Statements:
+    """Return a database's slowest statements, or why they are not available."""
+    if view.activity is None:
+        return Statements()
+    try:
+        with fleet_client(cluster) as api:
+            return msgspec.convert(api.call("db.statements", timeout_s=STATEMENTS_S, name=view.name), Statements)
+    except LoggosError as error:
+        return Statements(unavailable=f"The slowest statements cannot be read: {error}")

@@ -26,7 +26,7 @@ ROUTE_RIGHTS = {
     "user": "hello service.watch",
     "view": "app.list app.show app.changes certificate.list certificate.readiness db.archive volume.list"
     " fleet.list fleet.show fleet.revisions fleet.node secret.list history.current history.query plan.inputs"
-    " service.headroom objectives.standing",
+    " service.headroom objectives.standing db.statements",
     "exec": "exec.target exec.open exec.read exec.write exec.close db.session",
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"

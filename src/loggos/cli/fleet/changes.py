@@ -197,10 +197,10 @@ def _finish_release(api: FleetClient, submission: Submission, options: ChangeOpt
     rest = [each for each in submission.workloads if each.name in tasks or each.name not in release.revisions]
     revisions = {each.name: release.revisions.get(each.name, each.revision) for each in rest if release.state == "done"}
     statuses = await_rollout(api, revisions, options.timeout_s, options.as_json)
+    own = tuple(each for each in application.workloads if each.name not in revisions)  # `statuses` is newer for the others
     if options.as_json:
-        own = [each for each in application.workloads if each.name not in revisions]
         text.print_json({**result, "outcome": release, "workloads": [*own, *statuses]})
-    require_done(application, release)
+    require_done(msgspec.structs.replace(application, workloads=own), release)
     require_success(statuses, revisions)
 
 

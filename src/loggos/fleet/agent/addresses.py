@@ -12,6 +12,7 @@ import msgspec
 
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.probes import checks_of
+from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
 from loggos.fleet.runner.protocol import Message
@@ -38,6 +39,10 @@ def targets_of(tables: FleetTables, service: str) -> Iterator[Target]:
             yield Target(task.id, node.offer.host, {"": task.port, **dict(task.ports)}, _rank(tables, task), *primary)
 
 
+def _reached(spec: WorkloadSpec) -> tuple[str, ...]:
+    return (*spec.uses, spec.name) if managed_of(spec).checks_own_address else spec.uses
+
+
 def _rank(tables: FleetTables, task: Task) -> Rank:
     if task.is_published:
         return Rank.READY if tables.is_visible(task) else Rank.SILENT
@@ -57,14 +62,17 @@ class Addresses:
 
     async def provide(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Add the addresses of what a task uses, unless it sets those variables itself. This is a launch step."""
-        if not spec.uses:
+        if not _reached(spec):
             return launch
         await self._send()
         variables: dict[str, str] = {}
-        for used in spec.uses:
+        for used in _reached(spec):
             if used not in self._ports:
                 raise LaunchError("it has ended before it started")
-            variables |= address_variables(variable_prefix(spec, used), LOOPBACK, self._ports[used])
+            if used in spec.uses:
+                variables |= address_variables(variable_prefix(spec, used), LOOPBACK, self._ports[used])
+            else:
+                variables["LOGGOS_STABLE_PORT"] = str(self._ports[used][""])
         return replace(launch, environment={**variables, **launch.environment})
 
     async def _follow(self) -> None:
@@ -92,7 +100,7 @@ class Addresses:
     def _services(self) -> dict[str, Message]:
         machine = self._agent.machine
         services = {}
-        for name in {used for task in machine.tasks_on(self._agent.config.id) for used in machine.spec_of(task).uses}:
+        for name in {used for task in machine.tasks_on(self._agent.config.id) for used in _reached(machine.spec_of(task))}:
             named = machine.spec_of(row).ports if (row := machine.workloads.get(name)) else ()
             # A launch that was prepared before a restart of the runner has the former ports.
             ports = dict.fromkeys(("", *named), 0) | self._ports.get(name, {})

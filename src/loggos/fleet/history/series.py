@@ -22,6 +22,14 @@ QUANTILES: Final = {"latency_min": 0.0, "latency_p50": 0.5, "latency_p99": 0.99}
 SIZING_METRICS: Final = ("replica_cpu", "replica_memory", "replica_peak", "throttled", "oom_kills")
 STATUS_METRICS: Final = {f"status_{status}": status for status in NAMED_STATUSES}
 MISS_METRICS: Final = ("slow", "abandoned", "left", "hanging", *STATUS_METRICS)  # a step without any has no point
+# Of a database's primary, in the order of the fields of `Activity` in fleet/managed/views.py.
+DATABASE_METRICS: Final = {
+    "data_size": "bytes",
+    "connections": "connections",
+    "connections_max": "connections",
+    "commits": "1/s",
+    "slowest_statement": "s",
+}
 NAMED_ONLY: Final = (*SIZING_METRICS, *MISS_METRICS, "latency_min", "queued", "partitions", "part")  # a query must name them
 
 UNITS: Final[dict[Scope, dict[str, str]]] = {
@@ -57,6 +65,7 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "replica_peak": "bytes",  # the most that it may have held since its start, or its limit if that is not known
         "throttled": "ratio",  # of the time in which it reached its `cpu_limit`
         "oom_kills": "1/min",
+        **DATABASE_METRICS,
     },
     "topic": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "records_in": "1/s", "records_out": "1/s", "size": "bytes"},
     "group": {"lag": "records", "partitions": "partitions"},
@@ -79,7 +88,7 @@ class Key(NamedTuple):
     @property
     def is_of_one_replica(self) -> bool:
         """Whether the highest of the nodes' values counts, and not their sum."""
-        return self.metric in ("replica_cpu", "replica_memory", "replica_peak", "throttled")
+        return self.metric in ("replica_cpu", "replica_memory", "replica_peak", "throttled", *DATABASE_METRICS)
 
 
 class Resolution(NamedTuple):

@@ -35,6 +35,11 @@ class Activity(msgspec.Struct, frozen=True):
     commits_per_s: float | None = None
     slowest_s: float | None = None  # the highest mean time of a statement since the previous measurement
 
+    @property
+    def connections_text(self) -> str:
+        """The connections in use with their limit, or ""."""
+        return " of ".join(str(each) for each in (self.connections, self.connections_max) if each is not None)
+
 
 class Finding(msgspec.Struct, frozen=True):
     """A problem that a database's own checks have found. `kind` is one of docs/reference/problems.md."""
@@ -46,7 +51,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Statement(msgspec.Struct, frozen=True):
-    """A row of the result of "db.statements". `text` has no constants and no comments."""
+    """A statement's times since the statistics were reset. `text` has no constants and no comments."""
 
     text: str
     calls: int
@@ -65,6 +70,13 @@ class RotationView(msgspec.Struct, frozen=True):
     caveat: str = ""  # a sentence about the passwords that have not changed
 
 
+class Statements(msgspec.Struct, frozen=True):
+    """The result of "db.statements": the slowest first, or a sentence that says why they are not available."""
+
+    statements: tuple[Statement, ...] = ()
+    unavailable: str = ""
+
+
 class DatabaseView(msgspec.Struct, frozen=True):
     """A database. docs/reference/database-health.md lists the values of `state`."""
 
@@ -80,6 +92,14 @@ class DatabaseView(msgspec.Struct, frozen=True):
     unchecked: str = ""  # why it gets no test commits, if that is no problem
     activity: Activity | None = None
     problems: tuple[Finding, ...] = ()
+    replicas: int = 0  # how many instances it should have
+    has_archive: bool = True
+    upgrade: str = ""  # a sentence while a change of its major version runs, or awaits confirmation
+
+    @property
+    def notices(self) -> tuple[str, ...]:
+        """The sentences that an owner should read, apart from failures."""
+        return tuple(filter(None, (*self.waiting, *self.warnings, self.upgrade, self.unchecked)))
 
     @property
     def primary(self) -> InstanceView | None:

@@ -12,6 +12,7 @@ from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.keeper import TAG, socket_folder
 from loggos.fleet.postgres.names import API_USER, KEEPER, REPLICATOR, SUPERUSER, archive_bucket, member_name
 from loggos.fleet.postgres.rules import SHARED_SETTINGS
+from loggos.fleet.postgres.statements import with_library
 
 TTL_S: Final = 20  # the least that Patroni accepts
 LOOP_S: Final = 1  # after a promotion, commits wait until the other standby's next loop
@@ -103,7 +104,7 @@ def local_configuration(instance: Instance, zookeeper: Mapping[str, Any]) -> dic
             "pgpass": os.path.abspath("pgpass"),
             "authentication": {"superuser": login(SUPERUSER) | tls, "replication": login(REPLICATOR) | tls},
             "pg_hba": [f"local all {SUPERUSER},{KEEPER} trust", *network],
-            "parameters": parameters(instance) | socket,
+            "parameters": with_library(parameters(instance), instance.bin) | socket,
             "use_unix_socket": True,
             "basebackup": {"checkpoint": "fast"},
             "use_pg_rewind": True,

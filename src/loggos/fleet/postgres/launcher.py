@@ -32,6 +32,7 @@ from loggos.fleet.postgres.keeper import PATRONI_FILE, Keeper
 from loggos.fleet.postgres.modules import Extensions
 from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.postmaster import remove_stale_lock
+from loggos.fleet.postgres.probe import start_probe
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.rules import version_change_problem
 from loggos.fleet.postgres.upkeep import Upkeep
@@ -61,6 +62,7 @@ def main() -> int:
         _publish(instance, zookeeper)
         wanted = partial(_read, zookeeper, f"{instance.namespace}/{WANTED_ZNODE}")
         BaseBackups(instance, archive, partial(publish, STATUS_ZNODE), lambda: int(wanted() or 0)).start()
+        start_probe(instance, partial(_write, zookeeper))
         upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
         return _supervise(instance, upkeep, _start_patroni(instance, profile))
 

@@ -26,6 +26,7 @@ class _Postgres(Managed):
     flush_route = "db.flush"
     is_drilled = True
     has_environment = True
+    checks_own_address = True
     has_superuser = True
     rotates = True
 

@@ -1,6 +1,7 @@
-"""Derives a database's status from the fleet's rows, and from the znodes that Patroni renews in each of its loops.
+"""Derives a database's status from the fleet's rows, and from the znodes that Patroni renews in each of its loops and that each
+instance's probe publishes (probe.py).
 
-A node's control process has both, so this contacts no instance, and one that hangs delays nothing.
+A node's control process has all of them, so this contacts no instance, and one that hangs delays nothing.
 """
 
 from __future__ import annotations
@@ -14,16 +15,19 @@ from msgspec.structs import replace
 
 from loggos.base.sizes import format_size
 from loggos.fleet.managed.interface import Trouble, Znodes
-from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, InstanceView
+from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus
+from loggos.fleet.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
 from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
-from loggos.fleet.table_rows import RolloutState, TaskState, Workload
+from loggos.fleet.table_rows import RolloutState, Task, TaskState, Workload
 from loggos.fleet.volume_rules import why_waiting
 
 if TYPE_CHECKING:
     from loggos.fleet.tables import FleetTables
 
 LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
+UNCHECKED: Final = "database_unchecked"
+_STATES: Final = {UNUSABLE: "failing", WAITING: "read-only", DAMAGED: "damaged", UNCHECKED: "unknown"}  # the worst first
 T = TypeVar("T")
 
 
@@ -84,6 +88,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     found = DatabaseView(
         name=name,
         state="",
+        replicas=workload.replicas,
         instances=tuple(_instance(fleet, scope, name, replica) for replica in sorted(replicas)),
         archive=_decoded(tree, f"{namespace_of(name)}/{STATUS_ZNODE}", ArchiveStatus),
         used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
@@ -91,7 +96,60 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
     )
     state = _state(found, workload, scope)
-    return replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
+    found = replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
+    return found if state == "stopped" else _with_evidence(found, *_reports(fleet, tree, found, wall_ms))
+
+
+def _reports(fleet: FleetTables, tree: Znodes, view: DatabaseView, wall_ms: int) -> tuple[dict[int, Report], list[int]]:
+    """Return the report of each replica's present task, and the running replicas whose reports are stale.
+
+    A launcher publishes a report before it starts Patroni. So an instance that runs without one has no probe.
+    """
+    reports = {}
+    stale = []
+    for each in view.instances:
+        path = f"{namespace_of(view.name)}/{report_znode(each.replica)}"
+        task = _task_of(fleet, view.name, each.replica)
+        report = _decoded(tree, path, Report)
+        if task is not None and report.task == task.id:
+            is_stale = wall_ms - tree.nodes[path.encode()].mtime > STALE_MS
+            kinds = (DAMAGED,) if is_stale or each.role != PRIMARY else KINDS  # the others are about a primary at present
+            reports[each.replica] = replace(report, findings=tuple(one for one in report.findings if one.kind in kinds))
+            if is_stale and (each.role == PRIMARY or each.state == STREAMING):
+                stale.append(each.replica)
+    return reports, stale
+
+
+def _with_evidence(view: DatabaseView, reports: dict[int, Report], stale: list[int]) -> DatabaseView:
+    """Return the view with the probes' findings. They can only make its state worse than Patroni's."""
+    name = view.name
+    found: dict[str, Finding] = {}
+    for each in (each for report in reports.values() for each in report.findings):
+        found[each.kind] = replace(each, cause=f"{found[each.kind].cause}. {each.cause}") if each.kind in found else each
+    if view.state == "read-only":  # which says the same, and why
+        found.pop(WAITING, None)
+    if stale:
+        cause = f"The probe of {' and '.join(f'replica {each}' for each in stale)} has not reported for {STALE_MS // 1000} s"
+        remedy = f"See `loggos fleet logs {name}`. If its machine is neither overloaded nor cut off, restart the database"
+        found[UNCHECKED] = Finding(UNCHECKED, f"The health of database {name} is unknown", cause, remedy)
+    view = replace(view, problems=tuple(found.values()))
+    if view.primary is None:
+        return view
+    report = reports.get(view.primary.replica)
+    if report is None:
+        view = replace(view, unchecked=f"An earlier release started its primary. Checks begin at `loggos fleet restart {name}`.")
+    else:
+        view = replace(view, wrote_ms=report.wrote_ms, activity=None if view.primary.replica in stale else report.activity)
+    if not view.is_writable:
+        return view
+    state = next((state for kind, state in _STATES.items() if kind in found), "")
+    if not state and report is not None and not report.is_proven:
+        state = "unknown" if report.wrote_ms or found else "starting"
+    return replace(view, state=state or view.state)
+
+
+def _task_of(fleet: FleetTables, name: str, replica: int) -> Task | None:
+    return next((each for each in fleet.open_tasks_of(name) if each.number == replica and each.holds_room), None)
 
 
 def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
@@ -109,7 +167,7 @@ def _failover_obstacle(view: DatabaseView, scope: _Scope) -> str:
 
 
 def _instance(fleet: FleetTables, scope: _Scope, name: str, replica: int) -> InstanceView:
-    task = next((each for each in fleet.open_tasks_of(name) if each.number == replica and each.holds_room), None)
+    task = _task_of(fleet, name, replica)
     if task is None:
         return InstanceView(replica, 0, "waiting")
     member = scope.member(member_name(replica))
@@ -145,11 +203,16 @@ def troubles(view: DatabaseView) -> Iterator[Trouble]:
     if view.state == "down":
         advice = view.failover_obstacle or remedy
         yield Trouble("database_no_primary", f"Database {name} has no primary", states.capitalize(), advice, is_outage=True)
-    elif view.state == "read-only":
+    elif view.state == "read-only" and all(each.kind != WAITING for each in view.problems):
         cause = f"Each commit waits for a synchronous standby, and there is none: {states}"
         yield Trouble("database_read_only", f"Database {name} cannot commit", cause, remedy, is_outage=True)
     elif view.primary and (behind := ", ".join(_lags(view))):
         yield Trouble("database_lag", f"A standby of database {name} is behind", f"Its {behind}", remedy)
+    elif view.primary and view.working < view.replicas:
+        advice = f"See `loggos fleet why {name}`"
+        yield Trouble("database_standby_missing", f"Database {name} lacks a standby", states.capitalize(), advice, is_outage=True)
+    for each in view.problems:
+        yield Trouble(each.kind, each.what, each.cause, each.remedy, is_outage=each.kind in (WAITING, UNCHECKED))
     if view.warnings and view.state != "stopped":
         yield Trouble("database_extension_missing", f"Database {name} runs without an extension", " ".join(view.warnings), remedy)
     if view.archive.failure and view.state != "stopped":

@@ -107,7 +107,8 @@ class ProblemChecks:
         managed = managed_of(self._fleet.spec_of(workload))
         if not managed.is_database:
             return None
-        return managed.status_part().view(self._fleet, self._node.machine.tree, workload, self._clock.wall_ms())
+        view = managed.status_part().view(self._fleet, self._node.machine.tree, workload, self._clock.wall_ms())
+        return replace(view, has_archive=bool(managed.archive(workload.name)))
 
     def own_report(self) -> NodeReport:
         """Return what only this node knows."""

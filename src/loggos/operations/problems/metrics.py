@@ -112,7 +112,19 @@ PROBLEM_METRICS: Final[tuple[MetricSpec[Survey], ...]] = (
         lambda survey: {each.name: each.succeeded_s for each in survey.workloads if not each.is_service},
         ("workload",),
     ),
-    _of_databases("loggos_fleet_database_writable", "1 if a database can commit, otherwise 0.", lambda db: int(db.is_writable)),
+    _of_databases(
+        "loggos_fleet_database_writable",
+        "1 if a database can commit, otherwise 0. Absent while its state is unknown.",
+        lambda db: None if db.state == "unknown" else int(db.is_writable),
+    ),
+    _of_databases(
+        "loggos_fleet_database_size_bytes", "The size of a database's data.", lambda db: db.activity and db.activity.data_bytes
+    ),
+    _of_databases(
+        "loggos_fleet_database_connections",
+        "Connections to a database's primary.",
+        lambda db: db.activity and db.activity.connections,
+    ),
     _of_databases(
         "loggos_fleet_database_lag_bytes", "WAL that a database's slowest standby has yet to replay.", lambda db: db.lag_bytes
     ),

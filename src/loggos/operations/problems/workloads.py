@@ -32,6 +32,7 @@ STEADY_MS: Final = 60_000  # twice the longest pause between two starts
 SLOW_LOOP_RESTARTS: Final = 15  # more than a replica has while it waits for its database after a reboot
 SLOW_LOOP_MS: Final = 600_000  # a replica that exits this often on average is in a crash loop too
 LATE_MS: Final = 60_000  # a due run is started within seconds
+_OF_DATA: Final = ("replica_waiting", "database_no_primary", "database_read_only", "database_lag", "database_standby_missing")
 REHEARSAL: Final = problem(
     "rehearsal",
     "",
@@ -169,7 +170,7 @@ def _node_causes(rows: WorkloadRows) -> tuple[str, ...]:
     nodes = {task.node for task in rows.tasks if rows.is_cut_off(task)}
     if any(task.state <= TaskState.PLACED for task in rows.tasks):
         nodes |= {node.node for node in rows.nodes if not node.is_open}
-    specific = ("replica_waiting", "database_no_primary", "database_read_only", "database_lag") if rows.spec.volumes else ()
+    specific = _OF_DATA if rows.spec.volumes else ()
     return (*(f"{kind}:{rows.name}" for kind in specific), *outages(nodes, "agent"))
 
 

@@ -23,6 +23,7 @@ from loggos.node.log_listeners import BaseLogListener
 from loggos.node.metrics import Metric
 from loggos.node.registrations.messages import MetricsReport, decode
 from loggos.node.registrations.state_machine import MEMBERS
+from loggos.operations.databases.activity import ActivityReader
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
@@ -50,7 +51,9 @@ def history_components(
 ) -> list[object]:
     """Build the components that record and serve the history, and scale by it. `directory` is the agent's own."""
     data = DataMetrics(agent)
-    recorder = Recorder(agent, directory, traffic, data.latest, Parts(agent, data.bucket_sizes).of)
+    parts = Parts(agent, data.bucket_sizes)
+    databases = ActivityReader(agent)
+    recorder = Recorder(agent, directory, traffic, data.latest, lambda sample: parts.of(sample) | databases.values)
 
     async def upload(path: str, content: bytes) -> None:
         await files.in_thread(lambda stored: stored.add_to_series(path, content, FILES_KEPT))

@@ -199,7 +199,8 @@ class TaskRenewal:
             return False
         spec = revision.spec
         if reason is Outdated.MEMBERS:  # it still reaches its own node, so this is not worth an interruption
-            return not (spec.is_exclusive or spec.port or managed_of(spec).has_node_port or (spec.volumes and spec.count == 1))
+            has_one_writer = managed_of(spec).is_database or (spec.volumes and spec.count == 1)
+            return not (spec.is_exclusive or spec.port or managed_of(spec).has_node_port or has_one_writer)
         return reason is not Outdated.UNSECURED or spec.name in BUILT_IN or self._is_securing or self._agent.access.is_enforced
 
 

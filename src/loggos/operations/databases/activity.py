@@ -1,0 +1,97 @@
+"""What a database does: its measurements for the agent's history, and the route for its slowest statements."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import astuple
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.api.calls import FleetRight, Routes, allows
+from loggos.fleet.api.workload_rows import find_rows
+from loggos.fleet.history.series import DATABASE_METRICS, Key
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.managed.views import PAGE, DatabaseList, Statements
+from loggos.node.api import Arguments, Call, Route
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.postgres.launch import DatabaseStep
+
+READ_S: Final = 10.0
+
+
+class Named(Arguments, frozen=True):
+    """Names a database."""
+
+    name: str
+
+
+class StatementsApi:
+    """Serves `routes`. A user who may only view the database gets a reason instead of a refusal, which would be audited."""
+
+    def __init__(self, agent: Agent, databases: DatabaseStep) -> None:
+        self._agent = agent
+        self._databases = databases
+        self._reading = asyncio.Lock()  # so that callers hold at most one of the superuser's reserved connections
+        self.routes: Routes = {"db.statements": Route(FleetRight.VIEW, Named, self._statements)}
+
+    async def _statements(self, call: Call, arguments: Named) -> Statements:
+        from loggos.fleet.postgres.statements import slowest_statements
+
+        rows = find_rows(self._agent.machine, call, arguments.name)
+        task = next((each for each in rows.live_tasks if each.is_primary and each.ports), None)
+        if rows.spec.postgres is None or task is None:
+            return Statements()
+        if not allows(call.principal, FleetRight.EXEC, rows.name):
+            return Statements(unavailable="The slowest statements are shown only to users with the grant `exec` on the database.")
+        try:
+            async with self._reading:
+                return Statements(tuple(await asyncio.to_thread(slowest_statements, await self._databases.server(task))))
+        except (LoggosError, OSError) as error:
+            remedy = f"install pg_stat_statements on every node, and run `loggos fleet restart {rows.name}`"
+            reason = remedy if "pg_stat_statements" in str(error) else error
+            return Statements(unavailable=f"The slowest statements cannot be read: {reason}.")
+
+
+class ActivityReader:
+    """Follows the measurements of the databases whose primaries are on the agent's node. The node's own page has them."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.values: dict[Key, float] = {}
+        self._agent = agent
+        agent.env.spawner.spawn(self._run(), "database activity")
+
+    async def _run(self) -> None:
+        agent = self._agent
+        while True:
+            await asyncio.sleep(READ_S)
+            values = {}
+            if any(is_database(agent.machine.spec_of(task)) for task in agent.machine.tasks_on(agent.config.id)):
+                with suppress(LoggosError, OSError):  # the history then has a gap
+                    values = series_of(await asyncio.to_thread(self._read), agent.config.id)
+            self.values = values
+
+    def _read(self) -> DatabaseList:
+        from loggos.client.admin_api import AdminClient
+        from loggos.security.profile import node_profile
+        from loggos.security.secrets_directory import SecretsDirectory
+
+        config = self._agent.config
+        addresses = list(filter(None, [config.admin_address]))
+        profile = node_profile(SecretsDirectory(config.security.secrets), (), addresses) if config.security.secrets else None
+        return msgspec.convert(AdminClient(addresses, profile).read_page(PAGE), DatabaseList)
+
+
+def series_of(listed: DatabaseList, node: int) -> dict[Key, float]:
+    """Return the values that `node` records."""
+    return {
+        Key("service", view.name, metric): value
+        for view in listed.databases
+        if view.activity and view.primary and view.primary.node == node
+        for metric, value in zip(DATABASE_METRICS, astuple(view.activity), strict=True)
+        if value is not None
+    }
