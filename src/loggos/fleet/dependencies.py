@@ -44,6 +44,8 @@ def uses_problems(tables: FleetTables, given: Mapping[str, WorkloadSpec], releas
                 yield spec.name, f"there is no service or database {used[:80]!r}: {advice}"
             elif specs[used].kind is not Kind.SERVICE:
                 yield spec.name, f"{used} is a task, and only a service has an address: remove it from uses"
+            elif (role := dict(spec.used_roles).get(used)) and role not in dict(specs[used].database_roles):
+                yield spec.name, f"{used} has no role {role[:80]!r}: only a role that a database's `roles` declares can be used"
             elif prefixes.setdefault(prefix, used) != used or prefix == "LOGGOS":
                 yield spec.name, f"the variable {prefix}_HOST of {used} is taken: rename that service"
         if spec.name in _reachable(spec.uses, specs):

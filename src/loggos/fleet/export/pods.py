@@ -158,7 +158,7 @@ def _addresses(spec: WorkloadSpec, used: Sequence[WorkloadSpec]) -> list[Manifes
     """Return the variables through which a workload finds what it uses."""
     kinds = list(map(managed_of, used))
     variables = []
-    for each in filter(is_database, used):
+    for each in (each for each in used if is_database(each) and each.name not in dict(spec.used_roles)):
         is_only = kinds.count(managed_of(each)) == 1
         variables += managed_of(each).export_part().login_references(variable_prefix(spec, each.name), each, is_only=is_only)
     for each in used:

@@ -7,7 +7,7 @@ from loggos.fleet.applications import scope_of
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_name, parse_ready, parse_text, shown
 from loggos.fleet.uses import PORT_NAME, PORT_NAME_RULE, split_check
-from loggos.fleet.workloads import scoped
+from loggos.fleet.workloads import Pairs, scoped
 
 
 def read_ports(section: Section) -> tuple[str, ...]:
@@ -31,11 +31,25 @@ def read_check(section: Section, key: str, default: str = "") -> str:
 
 
 def read_uses(name: str, section: Section) -> tuple[str, ...]:
-    """Return the full names of what the workload `name` uses. The services that [defaults] lists do not inherit that list."""
+    """Return the full names of what the workload `name` uses."""
+    return tuple(used for used, _ in _entries_of_uses(name, section))
 
-    def parse(value: object) -> str:
-        application, dot, service = parse_text(value).rpartition(".")
-        return scoped((application and parse_name(application)) if dot else scope_of(name), parse_name(service))
 
-    uses = tuple(sorted(section.each("uses", parse)))
-    return () if name in uses and "uses" not in section.values else uses
+def read_used_roles(name: str, section: Section) -> Pairs:
+    """Return the databases that the workload `name` uses as in "reports@db", each with that role."""
+    return tuple((used, role) for used, role in _entries_of_uses(name, section) if role)
+
+
+def _entries_of_uses(name: str, section: Section) -> Pairs:
+    """The services that [defaults] lists do not inherit that list."""
+
+    def parse(value: object) -> tuple[str, str]:
+        role, at, used = parse_text(value).rpartition("@")
+        application, dot, service = used.rpartition(".")
+        scope = (application and parse_name(application)) if dot else scope_of(name)
+        return scoped(scope, parse_name(service)), at and parse_name(role)
+
+    entries = tuple(sorted(section.each("uses", parse)))
+    if len(dict(entries)) < len(set(entries)):
+        raise section.error("uses", "a workload gets one login for each database: name each database once")
+    return () if name in dict(entries) and "uses" not in section.values else entries

@@ -108,6 +108,11 @@ class WorkloadHandlers(RevisionSteps):
             raise CommandRejectedError(f"{name} has {ACTIVE_RUNS_MAX} active runs: wait for them, or stop it")
 
     def _check_database(self, spec: WorkloadSpec) -> None:
+        if len(spec.database_roles) > LIST_ITEMS_MAX:
+            raise RejectedKeyError(spec.name, "roles", f"it can have {LIST_ITEMS_MAX} roles")
+        for role, access in spec.database_roles:
+            if reason := managed_of(spec).role_problem(role, access):
+                raise RejectedKeyError(spec.name, "roles", f"{clipped(role)!r}: {reason}")
         workload = self.workloads.get(spec.name)
         if workload is None:
             return

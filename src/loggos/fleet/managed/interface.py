@@ -168,6 +168,10 @@ class Managed:
         """Return the names of the variables that a workload gets for using it, apart from its address."""
         return ()
 
+    def role_problem(self, name: str, access: str) -> str:
+        """Return why it cannot have this among its `database_roles`, or ""."""
+        return f"this kind of {self.noun} has no roles"
+
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
         """Return whether its instances, which know the superuser's password, would run a program of the submitter's choice."""
         return False

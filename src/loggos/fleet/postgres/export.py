@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, workload_name
+from loggos.fleet.postgres.role_rules import GROUPS
 from loggos.fleet.uses import REFERENCE
 from loggos.fleet.workloads import WorkloadSpec
 
@@ -29,9 +30,19 @@ def manifests(spec: WorkloadSpec) -> list[Manifest]:
             "shared_preload_libraries": libraries,
             "synchronous": {"method": "any", "number": 1} if spec.count > 1 else None,
         },
+        "managed": {"roles": [_role(spec, *each) for each in spec.database_roles]} if spec.database_roles else None,
         "bootstrap": {"initdb": {"postInitApplicationSQL": extensions}},
     }
     return [{"apiVersion": "postgresql.cnpg.io/v1", "kind": "Cluster", "metadata": {"name": workload_name(spec)}, "spec": body}]
+
+
+def _role(spec: WorkloadSpec, name: str, access: str) -> Manifest:
+    login = {"login": True, "replication": access == "replication", "passwordSecret": {"name": _secret_of(spec, name)}}
+    return {"name": name, "ensure": "present", "inRoles": list(GROUPS[access]), **login}
+
+
+def _secret_of(spec: WorkloadSpec, role: str) -> str:
+    return f"{workload_name(spec)}-role-{role.replace('_', '-').rstrip('-')}"
 
 
 def address(spec: WorkloadSpec) -> tuple[str, int]:
@@ -50,6 +61,8 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     """Yield what behaves differently under the operator."""
     yield "", "it becomes a Cluster of CloudNativePG: install that operator, and set the version, placement and backups there"
     yield "", f"it starts empty: before the other objects are applied, load the output of `loggos db dump {spec.name}` as app"
+    for name, _ in spec.database_roles:
+        yield "roles", f"{name} has no password until you create the Secret {_secret_of(spec, name)} of type kubernetes.io/basic-auth"
 
 
 def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:

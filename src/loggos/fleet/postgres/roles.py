@@ -14,12 +14,10 @@ import msgspec
 
 from loggos.fleet.postgres.logins import Logins, user_of, verifier
 from loggos.fleet.postgres.names import DATABASE, KEEPER, OWNER, REPLICATOR, SUPERUSER
+from loggos.fleet.postgres.role_rules import GROUPS, READS, WRITES
 from loggos.fleet.postgres.server import Server
 
 MARK: Final = "Managed by Loggos"  # the comment of a role that loses its login when it is not wanted
-_READS: Final = "pg_read_all_data"
-_WRITES: Final = "pg_write_all_data"
-_GROUPS: Final = {"": (), "read": (_READS,), "write": (_READS, _WRITES), "replication": (_READS,)}
 _LIST_SETTINGS: Final = re.compile(r"search_path|temp_tablespaces|\w+_preload_libraries")  # which are stored with quotes
 # No verifier may be recorded. A commit must not wait for a standby, which may be the one that cannot sign in.
 _SESSION: Final = """
@@ -145,11 +143,17 @@ def _privileges(role: str, access: str, catalog: _Catalog) -> Iterator[str]:
         yield f"ALTER ROLE {_name(role)} SET tcp_user_timeout = 0"  # it would also end a client that pauses while it reads
     if found.cannot_connect:
         yield f"GRANT CONNECT ON DATABASE {DATABASE} TO {_name(role)}"
-    for group in (_READS, _WRITES) if access else ():
-        if group in _GROUPS[access] and group not in found.groups:
+    for group in (READS, WRITES) if access else ():
+        if group in GROUPS[access] and group not in found.groups:
             yield f"GRANT {group} TO {_name(role)}"
-        elif group not in _GROUPS[access] and group in found.groups:
+        elif group not in GROUPS[access] and group in found.groups:
             yield f"REVOKE {group} FROM {_name(role)}"
+
+
+def _adoption(name: str, found: _Found, groups: Sequence[str]) -> Iterator[str]:
+    """Yield what takes an administrator's role down to what a fleet file may give."""
+    yield f"ALTER ROLE {_name(name)} NOSUPERUSER NOCREATEROLE NOCREATEDB NOBYPASSRLS"
+    yield from (f"REVOKE {_name(group)} FROM {_name(name)}" for group in found.groups if group not in groups)
 
 
 def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
@@ -161,6 +165,8 @@ def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
         attributes = (False, role.access == "replication") if role.access else (None, None)
         kept |= passwords.keys()
         for user, password in passwords.items():
+            if user != OWNER and user in catalog.roles and not catalog.roles[user].is_marked:
+                yield from _adoption(user, catalog.roles[user], (role.name, *GROUPS.get(role.access, ())))
             yield from _attributes(_Wanted(user, password, *attributes), catalog)
             yield from _privileges(user, role.access, catalog) if user == role.name else _acting_as(user, role.name, catalog)
             if not catalog.role(user).is_marked:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
+from loggos.fleet.postgres.role_rules import role_problem
 from loggos.fleet.postgres.rules import version_change_problem
 
 if TYPE_CHECKING:
@@ -60,6 +61,9 @@ class _Postgres(Managed):
 
     def login_roles(self, spec: WorkloadSpec) -> list[str]:
         return [name for name, _ in spec.database_roles]
+
+    def role_problem(self, name: str, access: str) -> str:
+        return role_problem(name, access)
 
     def exposes_superuser(self, spec: WorkloadSpec) -> bool:
         settings = spec.postgres.settings if spec.postgres else ()

@@ -15,12 +15,13 @@ from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_disk, parse_duration, parse_text, shown
 from loggos.fleet.fleet_file.workload import PLACEMENT_KEYS, read_shared
 from loggos.fleet.postgres.names import API_PORT, VOLUME
+from loggos.fleet.postgres.role_rules import role_problem
 from loggos.fleet.postgres.rules import REPLICAS_MAX, VERSION_MIN, setting_problem
 from loggos.fleet.trials import NO_TRIAL_MS
-from loggos.fleet.workloads import Kind, Postgres, VolumeSpec, WorkloadSpec
+from loggos.fleet.workloads import Kind, Pairs, Postgres, VolumeSpec, WorkloadSpec
 
 POSTGRES_KEYS: Final = (
-    "replicas", "version", "memory", "size", "settings", "extensions", "retention", "drill_query",
+    "replicas", "version", "memory", "size", "settings", "extensions", "retention", "roles", "drill_query",
     "cpu", "cpu_limit", *PLACEMENT_KEYS, "spread", "start_timeout", "stop_timeout",
 )  # fmt: skip
 MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
@@ -49,6 +50,7 @@ def expand(name: str, section: Section) -> WorkloadSpec:
         spec,
         application=scope_of(name),
         postgres=postgres,
+        database_roles=_read_roles(section.table("roles"), postgres),
         drill_query=section.get("drill_query", parse_text, ""),
         command=("python", "-m", "loggos.fleet.postgres.launcher"),
         count=section.integer("replicas", 1, REPLICAS_MAX, 1),
@@ -59,6 +61,15 @@ def expand(name: str, section: Section) -> WorkloadSpec:
         live=f"{API_PORT}:/liveness",
         primary=f'{API_PORT}:/primary#"role":%20"primary"',  # the status is 200 even before the promotion has finished
     )
+
+
+def _read_roles(roles: Section, postgres: Postgres) -> Pairs:
+    for name, access in roles.values.items():
+        if problem := role_problem(name, access):
+            raise roles.error(name, problem)
+        if access == "replication" and ("wal_level", "logical") not in postgres.settings:
+            raise roles.error(name, 'logical replication needs another setting: add settings.wal_level = "logical"')
+    return tuple(sorted((name, str(access)) for name, access in roles.values.items()))
 
 
 def _parse_setting(name: str, value: object) -> str:
