@@ -155,7 +155,7 @@ class DatabaseStep:
 
     async def _with_url(self, name: str, spec: WorkloadSpec, launch: Launch, *, is_only: bool) -> Launch:
         credentials = await self.credentials(name)
-        role = (spec.session and spec.session.role) or dict(spec.used_roles).get(name, names.OWNER)
+        role = dict(spec.used_roles).get(name, names.OWNER)
         try:
             login = (await self.logins(name)).of(role)
         except KeyError:
