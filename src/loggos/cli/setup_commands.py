@@ -16,7 +16,7 @@ from loggos.cli.framework import JsonOption, OptionGroup, consensus_option
 from loggos.cli.init_cluster import StartOptions
 from loggos.cli.options import ConfigDirOption, listen_option
 from loggos.cli.passphrase import PassphraseFileOption
-from loggos.cli.restore_source import RehearsalOption, RestoreSource, SavedSecretsOption
+from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions
 
@@ -52,6 +52,7 @@ def init(
     name: Annotated[str | None, Option("--name", metavar="NAME", help="Name of the cluster [default: loggos]")] = None,
     restore: Annotated[str | None, Option(metavar="URL", help="Begin with a backup from this folder or fsspec URL")] = None,
     backup: Annotated[str, Option(metavar="NAME", help="With --restore, the backup to restore [default: the newest]")] = "",
+    latest: LatestOption = False,
     passphrase_file: PassphraseFileOption = None,
     saved_secrets: SavedSecretsOption = None,
     rehearsal: RehearsalOption = False,
@@ -66,9 +67,10 @@ def init(
     """
     files, machine, start = setup.split()
     if restore is not None:
-        source = RestoreSource(restore, backup, passphrase_file, saved_secrets, rehearsal)
+        source = RestoreSource(restore, backup, passphrase_file, saved_secrets, rehearsal, latest)
         init_cluster.init_from_backup(files, name, machine, start, source, consensus)
     flags = {"--backup": backup, "--passphrase-file": passphrase_file, "--saved-secrets": saved_secrets, "--rehearsal": rehearsal}
+    flags["--latest"] = latest
     if given := [flag for flag, value in flags.items() if value]:
         raise ConfigError(f"{given[0]} needs the place of the backups: add --restore URL")
     raise typer.Exit(init_cluster.init(files, name, machine, start, consensus))

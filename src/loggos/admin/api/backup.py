@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Final, Literal
 
 import msgspec
 
 from loggos.admin.api.calls import AdminCall, Right
+from loggos.base.errors import NotReadyError
 from loggos.node.api import ApiError, Arguments, Route
 from loggos.operations.backup.messages import AnyDataRequest, Begun
 from loggos.operations.backup.preparation import prepare
@@ -15,6 +17,9 @@ from loggos.operations.backup.rehearsal import is_rehearsal
 from loggos.operations.backup.schedule import Result, Step
 from loggos.operations.backup.schedule_health import Destination
 from loggos.operations.backup.state_machine import LOCATION_CHARS_MAX, BackupRow, EndBackup, RenewBackup
+from loggos.operations.backup.tail import is_interim
+from loggos.operations.offsite.status import OFFSITE_LEVEL, Loss, Survey
+from loggos.operations.offsite.survey import all_losses, take_survey
 from loggos.streams.topics.changes import PublishTopic
 
 
@@ -96,10 +101,10 @@ async def prepare_fleet(call: AdminCall, arguments: Arguments) -> dict[str, str]
     return await prepare(call.node.config, replica.registry) if replica is not None else {}
 
 
-async def begin(call: AdminCall, arguments: Location) -> Begun:
+async def begin(call: AdminCall, arguments: Location, *, is_interim: bool = False) -> Begun:
     """Begin a backup, and return its name and the nodes to read from. This node saves a snapshot of the metadata for it."""
     _refuse_rehearsal(call)
-    begun = await call.node.backups.begin(arguments.location, arguments.after, arguments.client, arguments.attempt)
+    begun = await call.node.backups.begin(*msgspec.structs.astuple(arguments), is_interim=is_interim)
     call.audit("begin backup", name=begun.name, location=arguments.location)
     return msgspec.structs.replace(begun, offers_keys=_may_read_keys(call))
 
@@ -138,8 +143,25 @@ async def read_data(call: AdminCall, arguments: Data) -> bytes:
 
 
 async def list_backups(call: AdminCall, arguments: Arguments) -> list[BackupRow]:
-    """Return the backups that the cluster has a record of, the newest first."""
-    return sorted(call.node.backups.machine.backups, key=lambda row: row.began_wall_ms, reverse=True)
+    """Return the backups that the cluster has a record of, the newest first, without the interim ones."""
+    rows = (row for row in call.node.backups.machine.backups if not is_interim(row.name))
+    return sorted(rows, key=lambda row: row.began_wall_ms, reverse=True)
+
+
+async def survey(call: AdminCall, arguments: Arguments) -> Survey:
+    """Return the current state of what must follow the backups to their stores."""
+    replica = call.node.member.replica
+    if replica is None or replica.level < OFFSITE_LEVEL or not await call.node.access.catch_up():
+        raise NotReadyError(f"the cluster has no leader, or has not reached feature level {OFFSITE_LEVEL}")
+    config = call.node.config
+    hosts = dict.fromkeys([config.seen_locally(config.client_address), *call.node.member.client_addresses().values()])
+    return msgspec.structs.replace(take_survey(replica.registry), hosts=tuple(filter(None, hosts)))
+
+
+async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:
+    """Return what each database would lose in a disaster, for each schedule."""
+    replica = call.node.member.replica
+    return all_losses(replica.registry, call.node.env.clock.wall_ms()) if replica is not None else []
 
 
 async def list_destinations(call: AdminCall, arguments: Arguments) -> list[Destination]:
@@ -178,6 +200,9 @@ ROUTES: Final = {
     "backup/node": Route(Right.BACKUP, Arguments, identify),
     "backup/prepare": Route(Right.BACKUP, Arguments, prepare_fleet),
     "backup/begin": Route(Right.BACKUP, Location, begin),
+    "backup/begin-interim": Route(Right.ADMIN, Location, partial(begin, is_interim=True)),
+    "backup/survey": Route(Right.ADMIN, Arguments, survey),
+    "backup/losses": Route(Right.BACKUP, Arguments, list_losses),
     "backup/keys": Route(Right.ADMIN, Name, read_keys),
     "backup/renew": Route(Right.BACKUP, Name, renew),
     "backup/end": Route(Right.BACKUP, Ending, end),

@@ -34,6 +34,8 @@ from loggos.operations.backup.messages import ADMIN, CHUNK_LENGTH, PIECE_BYTES, 
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule_health import BACKUP_METRICS, Destination, backup_problems
 from loggos.operations.backup.state_machine import BACKUPS, BACKUPS_LEVEL, BackupsStateMachine, BeginBackup, EndBackup
+from loggos.operations.backup.tail import INTERIM_TOKEN
+from loggos.operations.offsite.survey import offsite_problems
 from loggos.operations.problems.model import Problem
 from loggos.operations.runtime.service import NodeService, ServiceContext
 from loggos.streams.state_machine import STREAMS, StreamsMachine
@@ -98,7 +100,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
         return read_destinations(self._replica.registry)
 
     def problems(self) -> list[Problem]:
-        return backup_problems(self.destinations(), self._context.env.clock.wall_ms())
+        now_ms = self._context.env.clock.wall_ms()
+        return [*backup_problems(self.destinations(), now_ms), *offsite_problems(self._replica.registry, now_ms)]
 
     async def stop(self) -> None:
         """Stop the background task that ends the backups whose clients have stopped renewing them."""
@@ -127,7 +130,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
-    async def begin(self, location: str, after: str = "", client: str = "", attempt: int = 0) -> Begun:
+    async def begin(self, location: str, after: str = "", client: str = "", attempt: int = 0, *, is_interim: bool = False) -> Begun:
         """Begin a backup to `location`: pause deletions in the cluster, and save a snapshot of its metadata on this node.
 
         Return the backup's name, which sorts after `after`, and the nodes to read from. Raises NotReadyError if the client should
@@ -136,7 +139,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         if self._starting is not None:
             raise NotReadyError("this node is beginning another backup")
         env = self._context.env
-        name = _backup_name(env.clock.wall_ms(), env.entropy.token(4), after)
+        name = _backup_name(env.clock.wall_ms(), bytes.fromhex(INTERIM_TOKEN) if is_interim else env.entropy.token(4), after)
         command = BeginBackup(name, location, after, client, attempt)
         copy = self._starting = _StateCopy(name, command.encoded())
         try:

@@ -1,12 +1,13 @@
 """The folder or fsspec URL that holds the backups of one cluster.
 
-    backups/NAME.json      the manifest of one backup
-    objects/AB/SHA256      a piece of data, which any number of backups may share; AB are the first two digits of its name
-    keys/ID                exists if the repository is encrypted (repository_keys.py)
-    verified/NAME          exists if a schedule or a prune has read that backup, and found it intact
-    replaced/NAME          exists if a schedule has repeated that backup to repair damage, so that a prune counts only the repair
-    pruned/NAME            exists if a prune has deleted the backups before that one, which thus are not lost
-    locks/KIND-TIME-ID     exists while a backup or a prune runs; it is empty, so that a prune works on a full disk
+backups/NAME.json      the manifest of one backup
+objects/AB/SHA256      a piece of data, which any number of backups may share; AB are the first two digits of its name
+keys/ID                exists if the repository is encrypted (repository_keys.py)
+verified/NAME          exists if a schedule or a prune has read that backup, and found it intact
+replaced/NAME          exists if a schedule has repeated that backup to repair damage, so that a prune counts only the repair
+pruned/NAME            exists if a prune has deleted the backups before that one, which thus are not lost
+locks/KIND-TIME-ID     exists while a backup or a prune runs; it is empty, so that a prune works on a full disk
+wal/                   the WAL that follows the backups. tail.py describes it, and the interim backups
 """
 
 from __future__ import annotations
@@ -24,11 +25,13 @@ from loggos.operations.backup.manifest import Manifest, Piece, decode_manifest, 
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.store import Store
 from loggos.operations.backup.store_connection import Options
+from loggos.operations.backup.tail import is_interim
 from loggos.operations.backup.transfers import in_order
 
 _MANIFEST: Final = re.compile(r"(\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{8})\.json")
 _OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\1[0-9a-f]{62}")
 _UNFINISHED_OBJECT: Final = re.compile(r"objects/([0-9a-f]{2})/\.\1[0-9a-f]{62}\.\w+")  # left by an interrupted write
+_DIGEST_BYTES: Final = 32
 
 Mark = Literal["verified", "replaced", "pruned"]
 
@@ -77,6 +80,10 @@ class Repository(Store):
     # --- manifests --------------------------------------------------------------------------------------------------------------
 
     def names(self) -> list[str]:
+        """Return the names of the backups, the oldest first, without the interim ones."""
+        return [name for name in self.all_names() if not is_interim(name)]
+
+    def all_names(self) -> list[str]:
         """Return the names of the backups, the oldest first."""
         return sorted(match[1] for file in self.entries("backups") if (match := _MANIFEST.fullmatch(file)))
 
@@ -89,7 +96,7 @@ class Repository(Store):
 
     def manifest(self, name: str = "") -> Manifest:
         """Return the manifest of the named backup, or of the newest one. Raises BackupError if it is missing or damaged."""
-        names = self.existing_names()
+        names = self.all_names() if is_interim(name) else self.existing_names()
         name = name or names[-1]
         data = self.read(manifest_path(name)) if name in names else None
         if data is None:
@@ -99,6 +106,8 @@ class Repository(Store):
     def write_manifest(self, manifest: Manifest) -> None:
         """Write the manifest that completes a backup."""
         self.prepare_to_write()  # an encrypted backup may have begun since a plain one did
+        if is_interim(manifest.name):
+            self.write(f"replaced/{manifest.name}", b"")
         self.write(manifest_path(manifest.name), encode_manifest(manifest, self._key_for_writing()))
 
     def mark(self, mark: Mark, name: str) -> None:
@@ -108,7 +117,7 @@ class Repository(Store):
 
     def marked(self, mark: Mark) -> set[str]:
         """Return the names that have this mark, also of backups that are gone."""
-        return {name for name in self.entries(mark) if _MANIFEST.fullmatch(f"{name}.json")}
+        return {name for name in self.entries(mark) if _MANIFEST.fullmatch(f"{name}.json") and not is_interim(name)}
 
     def lost(self, expected: Iterable[str]) -> list[str]:
         """Return those of these backups that are gone although no prune has deleted them, the oldest first."""
@@ -155,6 +164,29 @@ class Repository(Store):
         if data is None or len(data) != piece.size:
             raise BackupError(f"{path} fails its checksum")
         return data
+
+    # --- other files ------------------------------------------------------------------------------------------------------------
+
+    def write_checked(self, path: str, data: bytes) -> None:
+        """Store a file that is no object: encrypted, or else after the SHA-256 of its path and its data."""
+        key = self._key_for_writing()
+        self.write(path, key.encrypt(path, data) if key else _digest(path, data) + data)
+
+    def read_checked(self, path: str) -> bytes:
+        """Return what `write_checked` has stored. Raises BackupError if it is missing or corrupt."""
+        for _ in range(2):  # the first copy may have been damaged on its way
+            if (stored := self.read(path)) is None:
+                raise BackupError(f"{path} is missing")
+            if self._keyring is not None:
+                if (data := self._keyring.decrypt(path, stored)) is not None:
+                    return data
+            elif stored[:_DIGEST_BYTES] == _digest(path, data := stored[_DIGEST_BYTES:]):
+                return data
+        raise BackupError(f"{path} fails its checksum")
+
+
+def _digest(path: str, data: bytes) -> bytes:
+    return hashlib.sha256(path.encode() + data).digest()
 
 
 def object_path(sha256: str) -> str:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 import secrets
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, Literal
@@ -19,13 +20,19 @@ from typing import Final, Literal
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.store import StoreError, StoreUnavailableError
+from loggos.operations.backup.tail import INTERIM_TOKEN
 
 LOCK_REFRESH_S: Final = 60
 LOCK_STALE_S: Final = 20 * 60  # others delete a lock that has not been refreshed for this long, or is dated this far ahead
+INTERIM_WAIT_S: Final = 600  # for which a prune waits for an interim backup, which no user has asked for
 _LOCK: Final = re.compile(r"(backup|prune)-([0-9]+)-[0-9a-f]{16}")
 _ENDED: Final = re.compile(r"ended-[0-9a-f]{16}")
 
 LockKind = Literal["backup", "prune"]
+
+
+class LockedError(BackupError):
+    """A backup or a prune has not begun, because one of the other kind is running."""
 
 
 def _end_marker(name: str) -> str:
@@ -38,11 +45,11 @@ class RepositoryLock:
     Use it in `with`, and call `refresh` often, because others delete a lock that is not refreshed.
     """
 
-    def __init__(self, repository: Repository, kind: LockKind) -> None:
+    def __init__(self, repository: Repository, kind: LockKind, *, is_interim: bool = False) -> None:
         self._repository = repository
         self._kind = kind
         self._other = "prune" if kind == "backup" else "backup"
-        self._id = secrets.token_hex(8)
+        self._id = INTERIM_TOKEN + secrets.token_hex(4) if is_interim else secrets.token_hex(8)
         self._names: list[str] = []  # of this lock's files, the oldest first
         self._written_s = 0
         self._may_delete = True
@@ -51,6 +58,7 @@ class RepositoryLock:
         # Write, then look. In the other order, a backup and a prune could both find no lock. In this one, at worst both fail.
         self._write()
         try:
+            self._wait_for_interim_backups()
             self._check_others()
         except BaseException:
             self.__exit__()
@@ -90,6 +98,15 @@ class RepositoryLock:
         written = {match[0]: int(match[2]) for match in map(_LOCK.fullmatch, names) if match and match[1] == self._other}
         return written, {name for name in written if _end_marker(name) in names}
 
+    def _wait_for_interim_backups(self) -> None:
+        for _ in range(INTERIM_WAIT_S if self._kind == "prune" else 0):
+            written, ended = self._others()
+            live = [name for name in written.keys() - ended if abs(self._repository.clock() - written[name]) <= LOCK_STALE_S]
+            if not live or not all(f"-{INTERIM_TOKEN}" in name for name in live):
+                return
+            time.sleep(1)
+            self.refresh()
+
     def _check_others(self) -> None:
         repository = self._repository
         written, ended = self._others()
@@ -98,7 +115,7 @@ class RepositoryLock:
             self._end(others)
             others = self._others()[0].keys() - written.keys()  # a holder may have refreshed and checked its lock just before
         if others:
-            raise BackupError(
+            raise LockedError(
                 f"a {self._other} is running in {repository.location}: try again when it has ended. If it was killed, wait for "
                 f"{LOCK_STALE_S // 60} minutes, or delete locks/{self._other}-* there"
             )

@@ -26,6 +26,7 @@ from loggos.base.state_machine import Command
 from loggos.coordination.commands import MACHINE_ID
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.files.disaster_recovery import recover_files
+from loggos.files.ids import LastId
 from loggos.files.restore import place_blocks, stored_size, write_block
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
@@ -54,7 +55,10 @@ from loggos.operations.backup.resealing import SealedValues
 from loggos.operations.backup.state_machine import BACKUPS, BackupsStateMachine
 from loggos.operations.backup.store import StoreError
 from loggos.operations.backup.verify_and_prune import Progress, no_progress
+from loggos.operations.offsite.restoring import TailRestore
+from loggos.operations.offsite.status import OFFSITE
 from loggos.operations.recovery import end_sessions, fence_data_processes, offline_registry
+from loggos.operations.settings import SETTINGS, SettingsStateMachine
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.state_machine import USERS, Enforce, UsersStateMachine
 from loggos.storage import identity as identities
@@ -152,7 +156,7 @@ class Restore:
     """An operation that restores one backup into a node's empty data directory. Call `load`, and then `write` once.
 
     `saved_keys` are sealing keys of the former cluster, besides those in the backup. After `write`, `unreadable` names the sealed
-    values that the restored cluster cannot decrypt.
+    values that the restored cluster cannot decrypt. `tail` adds the WAL that follows the backup.
     """
 
     def __init__(
@@ -163,8 +167,11 @@ class Restore:
         *,
         saved_keys: Sequence[bytes] = (),
         is_rehearsal: bool = False,
+        with_tail: bool = False,
     ) -> None:
         self.unreadable: list[str] = []
+        self.tail = TailRestore(repository, manifest, progress, with_tail=with_tail)
+        self.volumes_ms = manifest.wall_ms  # when the copies of volumes were made; earlier for an interim backup
         self._saved_keys = saved_keys
         self._is_rehearsal = is_rehearsal
         self._repository = repository
@@ -224,6 +231,9 @@ class Restore:
         self._apply(STREAMS, abort_open_transactions(self._streams.transactions))
         self._end_tasks()
         withdraw_full_requests(registry)
+        settings = cast(SettingsStateMachine, registry.machines[SETTINGS])
+        for row in settings.of(OFFSITE):  # or a backup of the restored cluster could be followed by the former one's WAL
+            settings.rows.drop((row.kind, row.name))
         backups = cast(BackupsStateMachine, registry.machines[BACKUPS])
         # The state was saved while this very backup ran. Its lease would suspend deletion in the restored cluster.
         for name in backups.running():
@@ -334,6 +344,9 @@ class Restore:
                 write_segments(path / PARTITIONS_FOLDER, key, partition.start, islice(pieces, len(partition.pieces)), settings)
             for block in self.manifest.blocks:
                 write_block(path, block.id, islice(pieces, len(block.pieces)))
+            # The former cluster may have used the next ids.
+            self._files.ids.table.put(LastId(RecoveryFloor(time.time_ns() // 1_000_000 - 1_000).next_id(self._files.ids.last)))
+            self.tail.add(self._files, path)
             for folder in (PARTITIONS_FOLDER, BLOCKS_FOLDER):
                 await env.disk.sync_dir(folder)
             return await directory_id(env)

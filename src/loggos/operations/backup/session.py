@@ -47,7 +47,8 @@ class BackupSession:
     begun: Begun
     cuts: list[PartitionCut]
 
-    def __init__(self, api: AdminClient, sleep: Callable[[float], None] = time.sleep) -> None:
+    def __init__(self, api: AdminClient, sleep: Callable[[float], None] = time.sleep, *, is_interim: bool = False) -> None:
+        self.is_interim = is_interim
         self._api = api
         self._sleep = sleep
         self._given: dict[int, str] = {}  # the console addresses that the user named, by node
@@ -76,6 +77,9 @@ class BackupSession:
 
     def prepare(self) -> None:
         """Have the fleet's data brought into Loggos files (preparation.py), and set `unsaved`."""
+        if self.is_interim:  # Only a release that does not know interim backups shows this.
+            self.unsaved = {ALL_WORKLOADS: "the backup is an interim one, which has the volumes of the backup before it"}
+            return
         call = partial(self._api.call, "backup/prepare", timeout_s=PREPARE_S)
         try:
             self.unsaved = retry(call, (ConnectError, OutcomeUnknown), PREPARE_RETRY_S, 1)
@@ -102,8 +106,9 @@ class BackupSession:
 
     def _begin_once(self, location: str, after: str, client: str, attempt: int) -> None:
         self._renewed_s = time.monotonic()
+        route = "backup/begin-interim" if self.is_interim else "backup/begin"
         response = self._api.call(
-            "backup/begin", timeout_s=LEASE_MS / 1000, location=location, after=after, client=client, attempt=attempt
+            route, timeout_s=LEASE_MS / 1000, location=location, after=after, client=client, attempt=attempt
         )
         begun = self.begun = msgspec.convert(response, Begun, strict=False)
         self._add_nodes(begun.consoles)

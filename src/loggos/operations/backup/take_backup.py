@@ -31,6 +31,7 @@ from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import RepositoryLock
 from loggos.operations.backup.session import BackupSession, DataUnavailableError, SourceError
 from loggos.operations.backup.store import StoreUnavailableError
+from loggos.operations.backup.tail import is_interim
 from loggos.operations.backup.verify_and_prune import Progress, no_progress
 from loggos.streams.backup import PartitionCut
 from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, check_crc
@@ -63,10 +64,10 @@ def take_backup(
 
 
 def _take_once(session: BackupSession, repository: Repository, progress: Progress, is_full: bool) -> BackupResult:
-    with RepositoryLock(repository, "backup") as lock:
+    with RepositoryLock(repository, "backup", is_interim=session.is_interim) as lock:
         # The writer lists the stored objects, and relies on them. Before the lock is held, a prune could still delete them.
         writer = _BackupWriter(session, repository, lock, progress, is_full)
-        session.begin(repository.location, writer.newest)
+        session.begin(repository.location, writer.last)
         is_complete = False
         try:
             manifest = writer.copy()
@@ -101,7 +102,8 @@ def _publish(manifest: Manifest, repository: Repository, lock: RepositoryLock) -
 class _BackupWriter:
     """A helper that copies one backup's metadata snapshot, partitions and blocks from the cluster into a backup repository.
 
-    `newest` is the name of the newest backup that the repository already has, or "".
+    `last` is the name of the newest backup that the repository already has, or "". `newest` is the name of the base, which is an
+    interim backup only for another one.
     """
 
     def __init__(
@@ -115,7 +117,9 @@ class _BackupWriter:
         self._stored = {} if is_full else repository.object_sizes()
         self._uploads: deque[transfers.Transfer[int]] = deque()
         self.has_written = False  # whether the repository may hold any data of this backup
-        self.newest = max(repository.names(), default="")
+        names = repository.all_names()
+        self.last = max(names, default="")
+        self.newest = max((name for name in names if session.is_interim or not is_interim(name)), default="")
         self._newest_manifest = self._readable(self.newest) if self.newest else None
         self.read_bytes = self.stored_bytes = self._done_bytes = self._total_bytes = 0
 

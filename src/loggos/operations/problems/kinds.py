@@ -82,6 +82,7 @@ KINDS: Final = {
     "certificate_overdue": Kind("certificates", _WARNING, AT_ONCE),
     "backup_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_incomplete": Kind("backups", _WARNING, AT_ONCE, "backup"),
+    "backup_behind": Kind("backups", _WARNING, REBOOT_S, "backup"),
     "backup_overdue": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_verify_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_prune_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),

@@ -1,0 +1,193 @@
+"""Reads the databases' archives from a backup and its tail, for restores, drills and verifications."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from loggos.files.namespace.inodes import Directory, File
+from loggos.files.namespace.tree import InodeTree
+from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
+from loggos.operations.backup.manifest import Manifest
+from loggos.operations.backup.messages import BackupError
+from loggos.operations.backup.repository import Repository
+from loggos.operations.backup.store import StoreError, StoreUnavailableError
+from loggos.operations.backup.tail import TailFile, tail_files
+from loggos.operations.backup.transfers import in_order
+from loggos.operations.backup.verify_and_prune import Progress, Verifier, no_progress
+from loggos.operations.offsite import status
+from loggos.operations.offsite.replay import Read, first_segments, key_of, recovery_path, segments_in
+from loggos.operations.offsite.survey import DRILL_PREFIX, buckets_in
+from loggos.operations.partial_restore.files import BackedUpFiles
+from loggos.operations.partial_restore.source import BackupReader
+from loggos.operations.settings import SettingsStateMachine
+
+STAMP: Final = struct.Struct(">Q")  # begins a file of the tail: the time up to which it has all commits, or 0 if unknown
+
+
+def latest_backup(repository: Repository, progress: Progress = no_progress) -> tuple[Manifest, list[str]]:
+    """Return the newest backup, and a warning for each later interim one that is damaged. Raises BackupError.
+
+    An interim backup is chosen only after the data that it adds has been read, so it cannot spoil a restore.
+    """
+    regular = repository.existing_names()[-1]
+    warnings = []
+    shared: set[str] = set()
+    later = [name for name in reversed(repository.all_names()) if name > regular]
+    with suppress(BackupError):
+        shared = {piece.sha256 for piece in repository.manifest(regular).pieces()} if later else shared
+    verifier = Verifier(repository, progress)
+    for name in later:
+        try:
+            manifest = repository.manifest(name)
+            added = [piece for piece in manifest.pieces() if piece.sha256 not in shared]
+            if not (problems := verifier.problems(msgspec.structs.replace(manifest, state=added, partitions=[], blocks=[]))):
+                return manifest, warnings
+        except StoreUnavailableError:
+            raise
+        except BackupError as error:
+            repository.check_passphrase()  # or a wrong one would look like damage
+            problems = [str(error)]
+        warnings.append(f"the interim backup {name} cannot be restored: {problems[0]}")
+    return repository.manifest(regular), warnings
+
+
+class _Files(BackedUpFiles):
+    @property
+    def tree(self) -> InodeTree:
+        return self._machine.tree
+
+
+class StoredArchive:
+    """A database's archive in a backup. `sizes` has the keys of its files, without those of the tail.
+
+    Once `tail` has ended, a recovery reaches `last_segment` of `generation` and about the time `until_ms`. `gap` says why it
+    does not reach what the store has beyond that.
+    """
+
+    def __init__(self, files: BackedUpFiles, repository: Repository, bucket: str, database: str) -> None:
+        self.database = database
+        self.gap = ""
+        self.last_segment = ""
+        self.until_ms = 0
+        self.following: dict[TailFile, int] = {}
+        self._files = files
+        self._repository = repository
+        found = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
+        self.inodes = {key: node for key, node in found.items() if isinstance(node, File)}
+        self.sizes = {key: node.length for key, node in self.inodes.items()}
+        folders = {int(key): node.id for key, node in found.items() if key.isdecimal() and isinstance(node, Directory)}
+        self.folders = set(folders.values())
+        has_base = (each for each in sorted(folders, reverse=True) if first_segments(self._keys(each), self._reader(each)))
+        self.generation = next(has_base, 0)
+        self.folder = folders.get(self.generation, 0)
+
+    def _keys(self, generation: int) -> set[str]:
+        return {key.partition("/")[2] for key in self.sizes if key.startswith(f"{generation}/")}
+
+    def _reader(self, generation: int) -> Read:
+        return lambda key: b"".join(self.read(f"{generation}/{key}"))
+
+    def read(self, key: str) -> Iterator[bytes]:
+        """Yield the content of one of the backup's files. Raises BackupError."""
+        return self._files.read(self.inodes[key])
+
+    def _fetch(self, file: TailFile) -> tuple[int, bytes] | str:
+        """Return the time and the content of a file of the tail, or why it cannot be used."""
+        try:
+            data = self._repository.read_checked(file.path)
+        except StoreUnavailableError:
+            raise
+        except BackupError as error:
+            return str(error)
+        return STAMP.unpack_from(data)[0], data[STAMP.size :]
+
+    def tail(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the key and the content of each file that continues the WAL. Raises BackupError, but not for a gap."""
+        own = self._keys(self.generation)
+        later = {key: file for file in sorted(self.following) if (key := key_of(file.name)) not in own}
+        fetched = {key: self._fetch(file) for key, file in later.items() if not file.name.isalnum()}
+        histories = {key: each[1] for key, each in fetched.items() if not isinstance(each, str)}
+        usable = own | (later.keys() - fetched.keys()) | histories.keys()
+        path = recovery_path(usable, lambda key: histories[key] if key in histories else self._reader(self.generation)(key))
+        files = [later[key] for name in path if (key := key_of(name)) in later]
+        contents = in_order(self._fetch, files, self.following.__getitem__)
+        reason = next((each for each in fetched.values() if isinstance(each, str)), "the next file is missing")
+        waiting = []  # A history without a segment of its timeline would end a recovery at the fork.
+        for name in path:
+            key = key_of(name)
+            until_ms = 0
+            if key in later:
+                if isinstance(content := next(contents), str):
+                    reason = content
+                    break
+                until_ms = content[0]
+                waiting.append((f"{self.generation}/{key}", content[1]))
+            elif name.isalnum():
+                until_ms = max(self.until_ms, self.inodes[f"{self.generation}/{key}"].modified_ms)
+            if name.isalnum():
+                yield from waiting
+                waiting = []
+                self.last_segment = name
+                self.until_ms = until_ms or self.until_ms
+        if (newest := max(segments_in({*own, *later}), default="")) > self.last_segment:
+            self.gap = (
+                f"the WAL of {self.database} has a gap between {self.last_segment or 'its base backup'} and {newest}: {reason}"
+            )
+
+
+def stored_archives(repository: Repository, manifest: Manifest, *, with_tail: bool = True) -> dict[str, StoredArchive]:
+    """Return the archives in a backup, by their buckets. Raises BackupError."""
+    return read_archives(repository, manifest, with_tail=with_tail)[0]
+
+
+def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool) -> tuple[dict[str, StoredArchive], list[str]]:
+    """Like `stored_archives`, but also return warnings about WAL in the store that belongs to none of them."""
+    backup = BackupReader(repository, manifest)
+    rows = backup.load(SettingsStateMachine()).of(status.OFFSITE)
+    progresses = [msgspec.json.decode(row.value, type=status.Progress) for row in rows]
+    names = {archive_bucket(name): name for each in progresses for name in each.databases}
+    files = _Files(backup)
+    archives = {
+        bucket: StoredArchive(files, repository, bucket, names.get(bucket) or bucket.removeprefix(ARCHIVE_PREFIX))
+        for bucket in buckets_in(files.tree)
+        if not bucket.startswith(DRILL_PREFIX)
+    }
+    try:
+        later = {file: size for file, size in tail_files(repository).items() if file.after >= manifest.name} if with_tail else {}
+    except StoreUnavailableError:
+        raise
+    except StoreError as error:
+        return archives, [f"the commits after backup {manifest.name} are left out: {error}"]
+    own = {file: size for file, size in later.items() if any(file.cluster_id == each.cluster_id for each in progresses)}
+    for archive in archives.values():
+        archive.following = {file: size for file, size in own.items() if file.folder == archive.folder}
+    warnings = []
+    if {file.folder for file in own}.difference(*(each.folders for each in archives.values())):
+        warnings.append(f"the commits of a database that was created, recovered or upgraded after {manifest.name} are left out")
+    if other := max((file.after for file in later.keys() - own.keys()), default=""):
+        warnings.append(f"another cluster has stored commits here since {other}, which are left out")
+    return archives, warnings
+
+
+def tail_problems(repository: Repository, progress: Progress = no_progress) -> list[str]:
+    """Read what follows the newest backup, and return a line for each defect. Raises StoreError and PassphraseError."""
+    regular = repository.existing_names()[-1]
+    if repository.all_names()[-1] == regular and not any(file.after >= regular for file in tail_files(repository)):
+        return []
+    try:
+        manifest, problems = latest_backup(repository, progress)
+        for archive in [each for each in stored_archives(repository, manifest).values() if each.following]:
+            for _ in archive.tail():
+                progress(f"verifying the WAL of {archive.database}", 0, 0)
+            problems += filter(None, [archive.gap])
+    except StoreError:
+        raise
+    except BackupError as error:
+        problems = [str(error)]
+    is_superseded = repository.names()[-1] != regular  # so a prune may have deleted what was being read
+    return [] if is_superseded else problems

@@ -1,0 +1,196 @@
+"""The monitor's duty that keeps each schedule's store up to date. It runs on every node, beside the schedule's own steps.
+
+A node claims tasks in the `Progress` by compare-and-set, and renews that while they run. Any other node takes over a claim that has
+stopped changing. The claim only saves work, for two nodes would write the same files.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.client.admin_api import AdminError
+from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.operations.backup.schedule import HOUR_MS, SCHEDULE, STATUS, Access, Failure, Schedule, Status
+from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext, Setting
+from loggos.operations.offsite.job import Job, JobProcess, Report
+from loggos.operations.offsite.status import OFFSITE, Progress, Survey, Task, due_tasks, safe_ms
+
+logger = logging.getLogger(__name__)
+
+_TICK_S: Final = 3.0
+_TICK_S_MIN: Final = 0.5  # while a task runs, and at any speed of the monitor
+_TICKS_WITHOUT_DATABASES: Final = 10
+_CLAIM_S: Final = 30.0
+_RETRY_S: Final = 10.0  # doubles with each failure
+_DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}
+_SHIP_PATIENCE_S: Final = 300.0
+_SAMPLES_MAX: Final = 1_200  # an hour of a busy database
+_LSN_AGE_MS: Final = 2_000  # Patroni records the primary's position once a second
+_IDLE_RECORD_MS: Final = 30_000  # between two records that an idle database is still safe
+_NOT_DONE: Final = (AdminError, ConnectError, OutcomeUnknown)
+
+
+def run(context: DutyContext) -> None:
+    """Serve all schedules until the monitor stops."""
+    workers: dict[str, _Worker] = {}
+    samples: dict[int, dict[int, int]] = {}
+    wait_s = 0.0
+    try:
+        while context.wait(wait_s):
+            settings = {each.name: each for each in context.settings(SCHEDULE) if not each.value.get("is_trial")}
+            for name in [name for name, worker in workers.items() if not worker.serves(settings.get(name))]:
+                workers.pop(name).stop()
+            for name in settings.keys() - workers.keys():
+                workers[name] = _Worker(context, settings[name], samples)
+            wait_s = context.scaled(_TICK_S)
+            with suppress(*_NOT_DONE):  # There is no quorum, or another node was faster. The next tick tries again.
+                for name in {each.name for each in context.settings(OFFSITE)}.difference(settings):
+                    context.remove(OFFSITE, name)
+                now_ms = time.time_ns() // 1_000_000
+                survey = msgspec.convert(context.admin.call("backup/survey", timeout_s=CALL_TIMEOUT_S), Survey)
+                _add_samples(samples, survey, now_ms)
+                for worker in workers.values():
+                    worker.tick(survey, now_ms)
+                wait_s *= 1 if survey.sources else _TICKS_WITHOUT_DATABASES
+            wait_s = _TICK_S_MIN if any(worker.processes for worker in workers.values()) else max(wait_s, _TICK_S_MIN)
+    finally:
+        for worker in workers.values():
+            worker.stop()
+
+
+def _add_samples(samples: dict[int, dict[int, int]], survey: Survey, now_ms: int) -> None:
+    for folder in samples.keys() - {source.folder for source in survey.sources}:
+        del samples[folder]
+    for source in survey.sources:
+        seen = samples.setdefault(source.folder, {})
+        seen[source.lsn] = now_ms - _LSN_AGE_MS
+        if len(seen) > _SAMPLES_MAX:
+            del seen[next(iter(seen))]
+
+
+def merged(progress: Progress, task: Task, report: Report) -> Progress:
+    """Return the progress with what a task has achieved, while the other task may have achieved more."""
+    databases = dict(progress.databases)
+    for name, done in report.progress.databases.items():
+        present = databases.get(name)
+        if present is None or present.folder != done.folder:
+            databases |= {name: done} if task is Task.INTERIM else {}
+            continue
+        # An interim backup that does not lead past a gap leaves it as it is.
+        is_further = done.segment > present.segment or (task is Task.SHIP and done.segment == present.segment)
+        if is_further:
+            present = replace(present, segment=done.segment, gap_at=done.gap_at, safe_ms=max(done.safe_ms, present.safe_ms))
+        databases[name] = replace(present, revision=done.revision, chance=done.chance) if task is Task.INTERIM else present
+    if report.error or report.is_postponed:
+        return replace(progress, databases=databases)
+    files = report.progress.files if task is Task.INTERIM else progress.files
+    return replace(progress, databases=databases, files=files, rival=report.progress.rival)
+
+
+class _Worker:
+    """This node's part in one schedule. Its methods raise the errors of `AdminClient.call`."""
+
+    def __init__(self, context: DutyContext, setting: Setting, samples: dict[int, dict[int, int]]) -> None:
+        self.processes: dict[Task, JobProcess] = {}
+        self._context = context
+        self._setting = setting
+        self._samples = samples
+        self._schedule = msgspec.convert(setting.value, Schedule)
+        self._fresh = Progress(cluster_id=context.cluster_id, schedule_ms=self._schedule.created_ms)
+        self._stored = Progress()
+        self._version = 0
+        self._changed_s = time.monotonic()
+        self._postponed_s: dict[Task, float] = {}
+
+    def serves(self, setting: Setting | None) -> bool:
+        """Return whether `setting` still is this worker's schedule."""
+        return setting is not None and (setting.value, setting.secret) == (self._setting.value, self._setting.secret)
+
+    def stop(self) -> None:
+        """End the running tasks."""
+        while self.processes:
+            self.processes.popitem()[1].stop()
+
+    def tick(self, survey: Survey, now_ms: int) -> None:
+        """Record what has ended, and start what is due."""
+        context = self._context
+        for row in context.settings(OFFSITE):
+            if row.name == self._setting.name and row.version > self._version:
+                self._adopt(msgspec.convert(row.value, Progress), row.version)
+        progress = self._stored
+        if (progress.cluster_id, progress.schedule_ms) != (self._fresh.cluster_id, self._fresh.schedule_ms):
+            progress = self._fresh
+        unchanged_s = time.monotonic() - self._changed_s
+        if progress.node != context.node:
+            self.stop()
+            if progress.running and unchanged_s < context.scaled(_CLAIM_S):
+                return
+        patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
+        ended = {task: report for task, each in self.processes.items() if (report := each.report(patience_s[task]))}
+        for task, report in ended.items():
+            progress = self._recorded(progress, task, report, now_ms)
+        progress = self._refreshed(progress, survey)
+        # After a task, the survey may be older than what that task has done.
+        due = [] if ended else self._due(survey, progress, now_ms)
+        running = tuple(sorted({*self.processes, *due}.difference(ended)))
+        if running != progress.running or (
+            running and (progress.node != context.node or unchanged_s > context.scaled(_CLAIM_S / 4))
+        ):
+            progress = replace(progress, node=context.node, running=running, renewed_ms=now_ms)
+        if progress != self._stored:
+            self._adopt(progress, context.put(OFFSITE, self._setting.name, progress, self._version))
+        for task in ended:
+            del self.processes[task]
+        for task in due:
+            self.processes[task] = JobProcess(self._job(task))
+
+    def _adopt(self, progress: Progress, version: int) -> None:
+        self._stored = progress
+        self._version = version
+        self._changed_s = time.monotonic()
+
+    def _refreshed(self, progress: Progress, survey: Survey) -> Progress:
+        """Forget the databases that are gone, and advance the time up to which the idle ones are safe."""
+        names = {source.database for source in survey.sources}
+        databases = {name: shipped for name, shipped in progress.databases.items() if name in names}
+        for name, shipped in databases.items():
+            until_ms = safe_ms(self._samples.get(shipped.folder, {}), shipped.segment)
+            if until_ms > shipped.safe_ms + _IDLE_RECORD_MS:
+                databases[name] = replace(shipped, safe_ms=until_ms)
+        return replace(progress, databases=databases)
+
+    def _due(self, survey: Survey, progress: Progress, now_ms: int) -> list[Task]:
+        context = self._context
+        statuses = (each.value for each in context.settings(STATUS) if each.name == self._setting.name)
+        checks = [msgspec.convert(value, Status, str_keys=True).checks for value in statuses]
+        if self._setting.error or not checks or context.node not in checks[0] or checks[0][context.node].error:
+            return []
+        due = due_tasks(survey, progress, self._schedule.location, now_ms, context.scaled(HOUR_MS))
+        return [task for task in due if task not in self.processes and time.monotonic() >= self._postponed_s.get(task, 0)]
+
+    def _recorded(self, progress: Progress, task: Task, report: Report, now_ms: int) -> Progress:
+        context = self._context
+        if report.is_postponed:
+            self._postponed_s[task] = time.monotonic() + context.scaled(_RETRY_S)
+            return progress
+        failures = dict(progress.failures)
+        count = earlier.count if (earlier := failures.pop(task, None)) else 0
+        if report.error:
+            logger.warning("off-site task failed", {"task": task, "location": self._schedule.location, "reason": report.error})
+            delay_s = context.scaled(_RETRY_S * 2 ** min(count, _DOUBLINGS_MAX[task]))
+            failures[task] = Failure(report.error, now_ms, now_ms + round(1_000 * delay_s), count + 1, context.node)
+            self._postponed_s[task] = time.monotonic() + delay_s + context.scaled(2 * _TICK_S)  # Another node tries first.
+        return replace(merged(progress, task, report), failures=failures)
+
+    def _job(self, task: Task) -> Job:
+        context = self._context
+        access = msgspec.json.decode(self._setting.secret, type=Access)
+        admin = (context.admin.consoles, context.admin.profile, context.view.assignment.authorization)
+        samples = {folder: dict(seen) for folder, seen in self._samples.items()}
+        return Job(task, self._schedule, access, self._stored, samples, *admin, context.config.security.secrets)

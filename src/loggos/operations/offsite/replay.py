@@ -1,0 +1,91 @@
+"""Finds the WAL that a recovery can replay without a gap. Files are given by their keys below a generation's folder."""
+
+from __future__ import annotations
+
+import gzip
+import re
+import zlib
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+from loggos.fleet.postgres.archive import SEGMENT_BYTES
+
+_SEGMENTS_PER_LOG: Final = 256
+_KEY: Final = re.compile(r"wals/(?:[0-9A-F]{16}/([0-9A-F]{24})|([0-9A-F]{8}\.history))\.gz")
+_FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")
+_IDLE_BYTES: Final = 96  # a segment's header, and the list of running transactions that follows a switch. No commit fits
+_BASE_BACKUPS_TRIED: Final = 2  # by a recovery
+
+Read = Callable[[str], bytes]
+
+
+def key_of(name: str) -> str:
+    """Return the key of the segment or history that PostgreSQL calls `name`."""
+    return f"wals/{name[:16]}/{name}.gz" if name.isalnum() else f"wals/{name}.gz"
+
+
+def segments_in(keys: Collection[str]) -> list[str]:
+    """Return the names of the segments among `keys`, in order."""
+    return sorted(found[1] for key in keys if (found := _KEY.fullmatch(key)) and found[1])
+
+
+def _position(segment: str) -> int:
+    return int(segment[8:16], 16) * _SEGMENTS_PER_LOG + int(segment[16:], 16)
+
+
+def covers(segment: str, lsn: int) -> bool:
+    """Return whether the WAL up to `segment` has every commit of a primary whose position is `lsn`. 0 means unknown."""
+    return bool(segment) and 0 < lsn <= (_position(segment) + 1) * SEGMENT_BYTES + _IDLE_BYTES
+
+
+def _forks(history: bytes) -> dict[int, int]:
+    """Return the position at which each ancestor in a compressed history ends, or nothing if that is damaged."""
+    with suppress(EOFError, gzip.BadGzipFile, zlib.error):
+        found = _FORK.findall(gzip.decompress(history))
+        return {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(at, 16) // SEGMENT_BYTES for parent, log, at in found}
+    return {}
+
+
+def replay_path(keys: Collection[str], first: str, read: Read) -> list[str]:
+    """Return the segments from `first` to the first gap, each after the histories that lead to its timeline.
+
+    The segment of a fork belongs to the later timeline. If a fork has left `first` behind, the result begins at that fork.
+    """
+    timeline = target = int(first[:8], 16)
+    newest = int(max([first, *segments_in(keys)])[:8], 16)
+    ends: dict[int, int] = {}
+    for later in range(timeline + 1, newest + 1):
+        if (key := key_of(f"{later:08X}.history")) not in keys:
+            break
+        if timeline in (forks := _forks(read(key))):
+            ends = forks
+            target = later
+    path = []
+    position = min(_position(first), ends.get(timeline, _position(first)))
+    while True:
+        owner = min((each for each, end in ends.items() if position < end and each >= timeline), default=target)
+        segment = f"{owner:08X}{position // _SEGMENTS_PER_LOG:08X}{position % _SEGMENTS_PER_LOG:08X}"
+        if key_of(segment) not in keys:
+            return path
+        path += [*(f"{each + 1:08X}.history" for each in range(timeline, owner)), segment]
+        timeline = owner
+        position += 1
+
+
+def first_segments(keys: Collection[str], read: Read) -> list[str]:
+    """Return where the complete base backups that a recovery would try begin, the newest first."""
+    firsts = []
+    for key in sorted((key for key in keys if key.endswith("/backup.info")), reverse=True):
+        fields = dict(re.findall(r"(?m)^(\w+)=(.*)$", read(key).decode(errors="replace")))
+        if fields.get("status") == "DONE" and re.fullmatch("[0-9A-F]{24}", fields.get("begin_wal", "")):
+            firsts.append(fields["begin_wal"])
+        if len(firsts) == _BASE_BACKUPS_TRIED:
+            break
+    return firsts
+
+
+def recovery_path(keys: Collection[str], read: Read) -> list[str]:
+    """Return the `replay_path` that leads furthest from a base backup, or nothing if none can be recovered."""
+    paths = {first: replay_path(keys, first, read) for first in first_segments(keys, read)}
+    return max((path for first, path in paths.items() if path[:1] == [first]), key=lambda path: path[-1], default=[])
