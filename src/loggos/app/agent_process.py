@@ -41,6 +41,7 @@ from loggos.fleet.managed.launch import complete_launch
 from loggos.fleet.managed.rotation import Rotations
 from loggos.fleet.measure.api import MeasureApi
 from loggos.fleet.postgres.launch import DatabaseStep
+from loggos.fleet.redis.delivery import keep_instances_informed
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Runner
 from loggos.fleet.runner.layout import Layout
@@ -146,8 +147,9 @@ class AgentProcess(NodeChild):
         uploads = CodeApi(self.code_store, self._archive_rights, self.private_directory, has_other_node)
         certificates = CertificateApi(agent, self._certificates)
         self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
-        databases = self._database_archives, self._rotations, SwitchoverApi(agent, self.databases), DrillApi(agent, self.code_store)
+        databases = self._database_archives, self._rotations, SwitchoverApi(self._host), DrillApi(agent, self.code_store)
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
+        agent.env.spawner.spawn(keep_instances_informed(self._host), "Redis instances")
         return [*history, *databases, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
@@ -168,7 +170,7 @@ class AgentProcess(NodeChild):
         secrets = (self._secret_store.deliver, self._certificates.prepare)
         self._volume_copies = VolumeCopies(agent, self.code_store)
         volumes = (self._volume_copies.fill, NodeVolumes(agent).mount)
-        host = Host(agent, keys, self.private_directory, partial(read_znode, agent))
+        self._host = host = Host(agent, keys, self.private_directory, partial(read_znode, agent))
         self.databases = DatabaseStep(host)
         self._rotations = Rotations(host)
         bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)

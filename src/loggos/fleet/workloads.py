@@ -162,6 +162,12 @@ class Postgres(Record, frozen=True):
     restore_ms: int = 0
 
 
+class Redis(Record, frozen=True):
+    """Marks a service as a database, whose replicas are instances of Redis or Valkey under Sentinel."""
+
+    settings: Pairs = ()
+
+
 class VolumeSpec(Record, frozen=True):
     """A directory that each replica of a service has on its node, and that outlives its tasks."""
 
@@ -232,6 +238,7 @@ class WorkloadSpec(Record, frozen=True):
     bucket_url: str = ""  # "scheme://host[:port]" at which the proxy serves the bucket
     volumes: tuple[VolumeSpec, ...] = ()  # sorted by name
     objective: Objective | None = None
+    redis: Redis | None = None
     database_roles: Pairs = ()  # that a database has besides its owner, each with its access
     used_roles: Pairs = ()  # the databases among `uses` to which it signs in as such a role, each with that role
     drill_query: str = ""  # that the restored copy of a database must pass

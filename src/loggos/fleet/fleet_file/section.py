@@ -14,7 +14,7 @@ from loggos.lib.toml_reader import locate
 T = TypeVar("T")
 
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
-_NAMED_TABLES: Final = ("service", "task", "postgres", "queue")
+_NAMED_TABLES: Final = ("service", "task", "postgres", "redis", "queue")
 _USUAL_NAMES: Final = {  # what other systems call a key, where the spelling gives no hint
     "environment": "env",
     "schedule": "cron",

@@ -126,6 +126,7 @@ class Managed:
     is_database = False
     account_suffix = ""
     is_synchronous = False  # an acknowledged write is on the primary and on one named standby
+    needs_majority = False  # its own replicas elect its primary, which copies writes to them after it has acknowledged those
     uses_many_cores = False
     cache_share = 0.0  # of its memory, which it fills in time whatever its load
     memory_caveat = ""  # why its reservation is never lowered by its use

@@ -8,11 +8,12 @@ from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.drill_task import DRILL
 from loggos.fleet.postgres.service import POSTGRES
 from loggos.fleet.proxy.service import PROXY_SERVICE
+from loggos.fleet.redis.service import REDIS
 
 if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
 
-DATABASES: Final[tuple[Managed, ...]] = (POSTGRES,)
+DATABASES: Final[tuple[Managed, ...]] = (POSTGRES, REDIS)
 BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}  # by the name of its one workload
 MANAGED: Final = (*DATABASES, *BUILT_IN.values(), DRILL)
 UNMANAGED: Final = Managed()

@@ -93,6 +93,7 @@ class DatabaseView(msgspec.Struct, frozen=True):
     activity: Activity | None = None
     problems: tuple[Finding, ...] = ()
     replicas: int = 0  # how many instances it should have
+    kind: str = "postgres"  # its table in a fleet file
     has_archive: bool = True
     upgrade: str = ""  # a sentence while a change of its major version runs, or awaits confirmation
 

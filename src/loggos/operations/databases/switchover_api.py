@@ -1,4 +1,4 @@
-"""The route of `loggos db switchover`. It only asks Patroni, which alone decides who is primary."""
+"""The route of `loggos db switchover`. It only asks Patroni or Sentinel, which decide who is primary."""
 
 from __future__ import annotations
 
@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Final
 from loggos.base.errors import LoggosError
 from loggos.fleet.api.calls import FleetRight, Routes
 from loggos.fleet.api.workload_rows import find_rows
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.postgres.names import member_name
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:
-    from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.postgres.launch import DatabaseStep
+    from loggos.fleet.managed.interface import Host
 
 TIMEOUT_S: Final = 25.0  # Patroni waits 20 s for the result, and a client 30 s for the agent
 
@@ -28,19 +29,24 @@ class Switchover(Arguments, frozen=True):
 class SwitchoverApi:
     """Serves `routes`."""
 
-    def __init__(self, agent: Agent, databases: DatabaseStep) -> None:
-        self._agent = agent
-        self._databases = databases
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._agent = host.agent
         self.routes: Routes = {"db.switchover": Route(FleetRight.SUBMIT, Switchover, self._switch)}
 
     async def _switch(self, call: Call, arguments: Switchover) -> None:
         rows = find_rows(self._agent.machine, call, arguments.name)
         task = next((each for each in rows.live_tasks if each.number == arguments.primary and each.ports), None)
-        if rows.spec.postgres is None or task is None:
+        if not is_database(rows.spec) or task is None:
             raise ApiError(f"replica {arguments.primary} of {rows.name} is not a running database: see `loggos db ls`", 409)
         self._agent.access.record_administration(call.principal, "db switchover", call.client, database=rows.name)
         try:
-            server = await self._databases.server(task)
-            await asyncio.to_thread(server.api, "/switchover", {"leader": member_name(task.number)}, TIMEOUT_S)
+            if rows.spec.redis is not None:
+                from loggos.fleet.redis.launch import switch_over
+
+                await switch_over(self._host, task, TIMEOUT_S)
+            else:
+                server = await DatabaseStep(self._host).server(task)
+                await asyncio.to_thread(server.api, "/switchover", {"leader": member_name(task.number)}, TIMEOUT_S)
         except (LoggosError, OSError) as error:
             raise ApiError(f"the switchover is not confirmed: {error}. See `loggos db show {rows.name}`", 409) from None

@@ -69,6 +69,8 @@ KINDS: Final = {
     "database_lag": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "database_extension_missing": Kind("fleet", _WARNING, REBOOT_S, "workload"),
     "database_archive_failing": Kind("fleet", _WARNING, REBOOT_S, "workload"),
+    "redis_memory": Kind("fleet", _WARNING, BLIP_S, "workload"),
+    "redis_persistence": Kind("fleet", _CRITICAL, BLIP_S, "workload"),
     "release_failed": Kind("fleet", _WARNING, AT_ONCE, "application"),
     "rollout_failed": Kind("fleet", _WARNING, AT_ONCE, "workload"),
     "task_failed": Kind("fleet", _WARNING, AT_ONCE, "workload"),

@@ -1,0 +1,106 @@
+"""Connections to Redis, to Sentinel and to a launcher. The protocol is RESP2 for the first two, and lines for the third."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import msgspec
+
+from loggos.base.errors import LoggosError
+from loggos.fleet.redis import names
+from loggos.fleet.redis.election import LEASE_S, Report
+from loggos.fleet.redis.instance import Instance, secret_path
+
+REPORT: Final = "report"
+SWITCHOVER: Final = "switchover"  # is followed by the administrator's password
+FAILURES: Final = (OSError, LoggosError, ValueError)  # of any call here
+
+
+class RedisError(LoggosError):
+    """Redis has rejected a command, or cannot run."""
+
+
+def trusting(instance: Instance, authority: str = "") -> ssl.SSLContext | None:
+    """Return the TLS context for connections to a Redis's instances. Its CA signs no other certificate."""
+    if not instance.is_secured:
+        return None
+    context = ssl.create_default_context(cadata=authority or secret_path(names.AUTHORITY_FILE).read_text())
+    context.check_hostname = False
+    return context
+
+
+class Connection:
+    """Connects on demand, and again after a failure. It serves one caller at a time."""
+
+    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None, *login: str, timeout_s: float = LEASE_S) -> None:
+        self.address = (host, port)
+        self._tls = tls
+        self._login = login
+        self._timeout_s = timeout_s
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+
+    def close(self) -> None:
+        """End the connection, if there is one."""
+        if self._streams is not None:
+            self._streams[1].transport.abort()
+            self._streams = None
+
+    async def call(self, *words: object) -> Any:
+        """Return the reply to a command, with text for bytes."""
+        async with self._exchange() as (reader, writer):
+            writer.write(_encoded(*words))
+            return await _reply(reader)
+
+    async def fields(self, *words: object) -> dict[str, str]:
+        """Return the reply to INFO, or one that alternates names and values."""
+        reply = await self.call(*words)
+        if isinstance(reply, list):
+            return dict(zip(reply[::2], reply[1::2], strict=True))
+        return dict(line.split(":", 1) for line in reply.splitlines() if ":" in line)
+
+    async def ask(self, line: str) -> bytes:
+        """Return a launcher's answer."""
+        async with self._exchange() as (reader, writer):
+            writer.write(f"{line}\n".encode())
+            return await reader.readuntil()
+
+    async def report(self) -> Report:
+        """Return a launcher's report."""
+        return msgspec.json.decode(await self.ask(REPORT), type=Report)
+
+    @asynccontextmanager
+    async def _exchange(self) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                if self._streams is None:
+                    self._streams = await asyncio.open_connection(*self.address, ssl=self._tls)
+                    if self._login:
+                        self._streams[1].write(_encoded("AUTH", *self._login))
+                        await _reply(self._streams[0])
+                yield self._streams
+        except BaseException as error:
+            self.close()
+            if isinstance(error, EOFError | TimeoutError | asyncio.LimitOverrunError):
+                raise ConnectionError("it does not answer") from None
+            raise
+
+
+def _encoded(*words: object) -> bytes:
+    parts = [str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
+
+
+async def _reply(reader: asyncio.StreamReader) -> Any:
+    line = (await reader.readuntil(b"\r\n"))[:-2].decode(errors="replace")
+    kind, text = line[:1], line[1:]
+    if kind == "-":
+        raise RedisError(text)
+    if kind == "*":
+        return [await _reply(reader) for _ in range(int(text))]
+    if kind == "$" and int(text) >= 0:
+        return (await reader.readexactly(int(text) + 2))[:-2].decode(errors="replace")
+    return text

@@ -1,0 +1,98 @@
+"""What the launchers tell each other, and what follows from that. Nothing here does I/O.
+
+A *term* is Sentinel's configuration epoch with the address of its primary. The highest term wins. A launcher stores a term before
+it reports it, and a primary takes writes only while a majority has recently reported its term.
+
+Sentinel begins a term by promoting a replica that has been in sync since its process started. It cannot do so after all have
+restarted, because it knows only their former addresses, and Redis forgets its replication offset. So each volume records its
+*position*, and the instance with the highest one *claims* a term, which the Sentinels are then started with.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.fleet.redis.instance import Instance
+
+DOWN_AFTER_S: Final = 5  # of silence, after which Sentinel replaces a primary
+LEASE_S: Final = 3  # for which a report confirms a term; a primary that is cut off stops before it is replaced
+PATIENCE_S: Final = 15  # without a primary, for Sentinel or an absent member, before an instance claims a term
+_EPOCHS_AHEAD: Final = 1_000  # of the elections that Sentinel may be attempting
+
+
+class Term(NamedTuple):
+    """A configuration epoch, and its primary."""
+
+    epoch: int = 0
+    host: str = ""
+    port: int = 0
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """Where its primary listens."""
+        return self.host, self.port
+
+
+class Position(NamedTuple):
+    """How recent a volume's data is. The default is that of an empty one."""
+
+    epoch: int = 0
+    offset: int = 0
+
+
+EMPTY: Final = Position()
+
+
+class Report(msgspec.Struct):
+    """An instance's state. It contains no secret."""
+
+    replica: int = 0
+    volume: int = 0
+    task: int = 0
+    term: Term = Term()
+    position: Position = EMPTY
+    is_witness: bool = False  # no write since its position was acknowledged without a majority
+    is_running: bool = False
+    leads: bool = False  # its Redis is the primary of `term`
+    needs_majority: bool = False  # it leads, and does not write alone
+    is_linked: bool = False  # its Redis hears from the primary of `term`
+    is_standby: bool = False  # it is in sync, and Sentinel may promote it
+    users: tuple[str, ...] = ()  # of the application
+    # The rest is for the status.
+    obstacle: str = ""  # why no instance claims a term
+    wrote_ms: int = 0
+    write_failure: str = ""
+    disk_failure: str = ""
+    lag_bytes: int | None = None
+    used_bytes: int = 0
+    limit_bytes: int = 0  # at which writes fail, or 0 if it evicts keys instead
+    connections: int = 0
+
+
+def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
+    """Return why the members that have reported, this one included, may lack the newest data, or ""."""
+    absent = sorted({each.replica for each in instance.others} - {each.replica for each in reports})
+    if absent and sum(each.is_witness for each in reports) < instance.majority:
+        labels = " and ".join(f"`loggos volume rm {instance.name}/{replica} --start-empty`" for replica in absent)
+        waited = f"Replica {' or '.join(map(str, absent))} may have the newest data, so no other becomes the primary."
+        return f"{waited} If that data is gone for good, run {labels}."
+    return ""
+
+
+def may_claim(instance: Instance, own: Report, others: Collection[Report], waited_s: float) -> bool:
+    """Return whether this instance begins a term, after `waited_s` without a sign of a primary."""
+    reports = [own, *others]
+    is_cold = len(others) == len(instance.others) and not any(each.is_running for each in reports)
+    if claim_obstacle(instance, reports) or not (is_cold or waited_s >= PATIENCE_S):
+        return False
+    # Empty replicas may not know of each other yet, so only one of them may ever begin.
+    is_entitled = own.position != EMPTY or own.replica == 0
+    return is_entitled and own is max(reports, key=lambda each: (each.position, -each.replica))
+
+
+def claimed_term(known: Term, address: tuple[str, int], wall_ms: int) -> Term:
+    """Return a term that by the clock also outranks those on volumes which are not in use at present."""
+    return Term(max(known.epoch + _EPOCHS_AHEAD, wall_ms), *address)

@@ -1,0 +1,56 @@
+"""Finds the machine's Redis or Valkey, and runs it as a server or as a Sentinel."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from loggos.fleet.redis.connection import Connection, RedisError
+
+_FOLDERS: Final = "/usr/local/bin:/usr/bin:/opt/homebrew/bin"
+
+
+def find_server() -> str:
+    """Return the server's path. Redis comes first, so that installing Valkey beside it changes nothing. Raises RedisError."""
+    for name in "redis-server", "valkey-server":
+        if found := shutil.which(name, path=_FOLDERS):
+            return found
+    raise RedisError("this machine has no Redis or Valkey: run `apt install redis-server` or `dnf install valkey` on every node")
+
+
+class Program:
+    """A child process, and the launcher's connection to it. Its configuration `file` is in the task's working directory."""
+
+    def __init__(self, connection: Connection, program: str, file: str, *options: str) -> None:
+        self.connection = connection
+        self._file = Path(file).absolute()
+        self._command = [program, str(self._file), *options]
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self, lines: Iterable[str]) -> None:
+        """Start it, in place of any earlier process."""
+        self.kill()
+        self._file.write_text("\n".join(lines) + "\n")
+        self.process = subprocess.Popen(self._command)
+
+    def kill(self) -> None:
+        """End it at once."""
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+        self.process = None
+        self.connection.close()
+
+    async def stop(self, timeout_s: float) -> None:
+        """Let it sync its files and exit, and kill it if it does not."""
+        try:
+            if self.process is not None:
+                self.process.terminate()
+                await asyncio.to_thread(self.process.wait, timeout_s)
+        except subprocess.TimeoutExpired:
+            pass
+        self.kill()

@@ -1,0 +1,45 @@
+"""Redis as a managed service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.managed.interface import Managed
+from loggos.fleet.redis.names import login_variables, namespace_of
+
+if TYPE_CHECKING:
+    from loggos.fleet.workloads import WorkloadSpec
+
+REDIS_LEVEL: Final = 7
+
+
+class _Redis(Managed):
+    table = "redis"
+    noun = "Redis"
+    is_database = True
+    account_suffix = ".rd"
+    needs_majority = True
+    is_unprivileged = True
+    rotates = True
+    memory_caveat = "Redis may fill half of its memory, and needs the rest while it rewrites its file."
+    slow_starts = "the loading of its data, or a copy from the primary"
+
+    def describes(self, spec: WorkloadSpec) -> bool:
+        return spec.redis is not None
+
+    def settings(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+        assert spec.redis is not None
+        yield "settings", ", ".join(f"{name} = {value}" for name, value in spec.redis.settings)
+
+    def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
+        return REDIS_LEVEL, "redis"
+
+    def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
+        return login_variables(prefix, "", "", "", "", is_only=is_only)
+
+    def znodes(self, name: str) -> str:
+        return namespace_of(name)
+
+
+REDIS: Final = _Redis()
