@@ -16,7 +16,7 @@ from loggos.fleet.impact.results import Fate, Limit
 from loggos.fleet.impact.services import Replicas
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.measure.headroom import Headroom, figure, rate
-from loggos.fleet.workloads import PROXY, Signal
+from loggos.fleet.workloads import Signal
 
 ONE_PROCESS_CORES: Final = 1.1  # with its helper threads
 IDLE_CORES: Final = 0.001  # of a replica that has no work
@@ -64,7 +64,7 @@ def fate_until_moved(state: ClusterState, replicas: Replicas, load: float) -> tu
 def _stress(state: ClusterState, replicas: Replicas, load: float) -> float:
     """Return how many times its busy load a replica would get."""
     spec = replicas.spec
-    if replicas.has_one_worker or (spec.is_on_every_node and not spec.routes and spec.name != PROXY):
+    if replicas.has_one_worker or (spec.is_on_every_node and not spec.routes and not managed_of(spec).serves_routes):
         return load
     carried = state.carried.get(spec.name, 0)
     is_by_lag = spec.autoscale is not None and spec.autoscale.signal is Signal.LAG  # further consumers may get no partition
@@ -103,7 +103,7 @@ def _unrouted_lack(state: ClusterState, services: Mapping[str, Replicas], name: 
         return ""
     if not managed_of(spec).uses_many_cores and load * cores / stress <= ONE_PROCESS_CORES < load * cores:
         return f"a replica would need {load * cores:.1f} cores, which one process may not be able to use"
-    if name == PROXY:
+    if managed_of(spec).serves_routes:
         return ""
     more = f"a replica would get {figure(stress)} times its busy load"
     if users := [user for user in _users(services, name) if user in state.headrooms]:

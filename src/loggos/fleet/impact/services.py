@@ -12,8 +12,9 @@ from loggos.fleet.impact.results import FATES, Effect, Fate, Loss
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.placement.node_loss import replacement_ms
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.table_rows import Task, VolumeState
-from loggos.fleet.workloads import PROXY, WorkloadSpec
+from loggos.fleet.workloads import WorkloadSpec
 
 _DEPENDENT: Mapping[Fate, str] = {
     "pauses": "pauses",
@@ -135,7 +136,7 @@ def with_dependencies(effects: Mapping[str, Effect], specs: Mapping[str, Workloa
     for _ in specs:  # as often as the longest chain may be long
         before = dict(found)
         for name, spec in specs.items():
-            for used in (*spec.uses, *[PROXY] * bool(spec.routes and name != PROXY and PROXY in found)):
+            for used in (*spec.uses, *[PROXY] * bool(spec.routes and not managed_of(spec).serves_routes and PROXY in found)):
                 fate = found[used].fate if used in found else "unknown"
                 if fate in _DEPENDENT and FATES.index(fate) > FATES.index(found[name].fate):
                     why = f"it uses {used}, which {_DEPENDENT[fate] if used in found else 'has no replicas'}"
