@@ -55,7 +55,8 @@ def settings_of(spec: WorkloadSpec, next_run: str = "") -> Iterator[tuple[str, s
     yield "live", spec.live
     yield "primary", spec.primary
     yield "ports", ", ".join(spec.ports)
-    yield "uses", ", ".join(spec.uses)
+    roles = dict(spec.used_roles)
+    yield "uses", ", ".join(f"{roles[used]}@{used}" if used in roles else used for used in spec.uses)
     yield "routes", ", ".join(spec.routes) + (f" ({spec.policy})" if spec.routes and spec.policy else "")
     if spec.objective is not None:
         yield "objective", str(goal_of(spec)) + (spec.objective.probe and f", probed at {spec.objective.probe}")

@@ -120,6 +120,8 @@ def _of_state(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
             yield "command", "the Dockerfile installs no programs of the machine, such as Redis: add any that it runs"
     for name in sorted(set(spec.uses) - {each.name for each in file.specs}):
         yield "uses", f"{name} is not in this file, so its variables are left out: set them in the ConfigMap {SETTINGS_NAME}"
+    for name, role in spec.used_roles:
+        yield "uses", f"it signs in to {name} as {role}, so its URL, user and password are left out: take them from a Secret"
     if spec.uses and any(REFERENCE.search(value.rpartition("@")[0]) for _, value in spec.environment):
         yield "env", "a password that is put into a URL is not percent-encoded: use only letters and digits"
     for database in (each for each in file.specs if is_database(each) and each.name in spec.uses):

@@ -11,7 +11,7 @@ from loggos.base.errors import InputError
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, COUNT_MAX, GPUS_MAX, LEASE_MS_MIN
 from loggos.fleet.buckets import bucket_problem, bucket_url_problem
 from loggos.fleet.fleet_file import values
-from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_uses
+from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_used_roles, read_uses
 from loggos.fleet.fleet_file.objective import read_objective
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_memory, parse_name, parse_word, shown
@@ -175,6 +175,7 @@ def read_shared(name: str, kind: Kind, section: Section, *, is_exclusive: bool =
         spread=section.get("spread", parse_word, ""),
         stop_signal=section.get("stop_signal", values.parse_signal, ""),
         uses=read_uses(name, section),
+        used_roles=read_used_roles(name, section),
         bucket=bucket,
         bucket_url=bucket and bucket_url,
     )
