@@ -19,6 +19,7 @@ PAGES = """
     /nodes /nodes/show?id=1&range /sql?query&since
     /applications /applications/show?name=a&routes&service&range /applications/releases?name=a
     /applications/release?name=a&number=1 /applications/secrets?name=a /certificates /databases
+    /databases/show?name=a&range
     /services /services/show?name=a&runs&range /services/logs?name=a&cursor&task&run&stream
     /services/revisions?name=a /services/events?name=a
     /tasks /tasks/show?name=a /tasks/logs?name=a /tasks/revisions?name=a /tasks/events?name=a

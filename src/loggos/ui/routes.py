@@ -16,7 +16,7 @@ from loggos.ui.files import actions as file_actions
 from loggos.ui.files import browser, storage
 from loggos.ui.fleet import actions as fleet_actions
 from loggos.ui.fleet import nodes, workloads
-from loggos.ui.fleet.databases import databases
+from loggos.ui.fleet.databases import database, databases
 from loggos.ui.fleet.logs import logs
 from loggos.ui.jobs import actions as job_actions
 from loggos.ui.jobs import pages as job_pages
@@ -40,6 +40,7 @@ PAGES: Final[dict[str, Page]] = {
     "/tasks": workloads.tasks,
     **{f"/{kind}/{name}": page for kind in ("services", "tasks") for name, page in _OF_WORKLOAD.items()},
     "/databases": databases,
+    "/databases/show": database,
     "/nodes": nodes.nodes,
     "/nodes/show": nodes.node,
     "/capacity": capacity,

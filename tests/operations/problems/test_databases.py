@@ -39,7 +39,7 @@ def tree_of(znodes):
         ({"10/leader": None}, "down", ["database_no_primary"]),
         ({"10/members/replica-0": {"role": "primary", "state": "crashed"}}, "down", ["database_no_primary"]),
         ({"10/sync": {"sync_standby": None}}, "read-only", ["database_read_only"]),
-        ({"10/members/replica-2": "not JSON"}, "degraded", []),
+        ({"10/members/replica-2": "not JSON"}, "degraded", ["database_standby_missing"]),
         ({"10/members/replica-2": STANDBY | {"replay_lsn": 1}}, "ready", ["database_lag"]),
         ({"10/members/replica-2": STANDBY | {"replication_state": ""}}, "degraded", ["database_lag"]),
         ({"archive": {"failure": "the bucket is full"}}, "ready", ["database_archive_failing"]),
@@ -72,3 +72,38 @@ def test_a_waiting_replica_is_blamed_on_its_node_until_that_is_replaced():
     world.event(NodeReplaced(2))
     (found,) = waiting_problems(world.machine, world.workload())
     assert not found.causes and "--start-empty" in found.problem.cause
+
+
+def finding(kind):
+    return {"findings": [{"kind": kind, "what": "", "cause": "", "remedy": ""}]}
+
+
+@pytest.mark.parametrize(
+    ("replica", "change", "age_s", "state", "kinds"),
+    [
+        (0, {}, 80, "ready", []),
+        (0, {}, 100, "unknown", ["database_unchecked"]),
+        (2, {}, 100, "unknown", ["database_unchecked"]),
+        (0, {"is_proven": False, "wrote_ms": 0}, 0, "starting", []),
+        (0, {"is_proven": False}, 0, "unknown", []),
+        (0, {"task": 1 << 40}, 100, "ready", []),  # an earlier release has started the present task
+        (0, finding("database_unusable"), 0, "failing", ["database_unusable"]),
+        (0, finding("database_unusable"), 100, "unknown", ["database_unchecked"]),
+        (1, finding("database_unusable"), 0, "ready", []),  # from its time as the primary
+        (0, finding("database_commits_waiting"), 0, "read-only", ["database_commits_waiting"]),
+        (0, finding("database_slot"), 0, "ready", ["database_slot"]),
+        (0, finding("of_a_later_release"), 0, "ready", []),
+        (2, finding("database_damaged"), 0, "damaged", ["database_damaged"]),
+        (2, finding("database_damaged"), 100, "damaged", ["database_damaged", "database_unchecked"]),
+    ],
+)
+def test_only_fresh_evidence_makes_a_database_ready(replica, change, age_s, state, kinds):
+    world, _ = running()
+    reports = {task.number: {"task": task.id, "is_proven": True, "wrote_ms": 1} for task in world.machine.open_tasks_of("api")}
+    reports[replica] |= change
+    tree = tree_of(HEALTHY | {f"health/replica-{number}": report for number, report in reports.items()})
+    for number in reports:
+        tree.nodes[f"{ROOT}/health/replica-{number}".encode()].mtime = -1000 * age_s * (number == replica)
+    view = database_view(world.machine, tree, world.workload(), 0)
+    assert (view.state, [each.problem.kind for each in database_problems(view, POSTGRES)]) == (state, kinds)
+    assert bool(view.unchecked) == ("task" in change)

@@ -1,14 +1,31 @@
-"""The page of databases and volumes."""
+"""The page of databases and volumes, and that of one database."""
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
-from loggos.fleet.managed.views import PAGE, DatabaseList
+from loggos.fleet.managed.views import PAGE, DatabaseList, Statements
 from loggos.fleet.volumes.views import VolumeListing
+from loggos.operations.problems.kinds import KINDS
+from loggos.operations.problems.model import Severity
 from loggos.ui.area import View
 from loggos.ui.clients import Clients, from_fleet
+from loggos.ui.failures import NotFoundError
+from loggos.ui.history import Plot, read_charts
 from loggos.ui.request import Request
+
+STATEMENTS_AGE_S: Final = 30.0  # each read is a connection to the primary
+_CRITICAL: Final = frozenset(name for name, kind in KINDS.items() if kind.severity is Severity.CRITICAL)
+_PLOTS: Final = (
+    Plot("Size", {"data_size": "data"}, is_optional=True),
+    Plot("Connections", {"connections": "in use", "connections_max": "limit"}, ("connections_max",), is_optional=True),
+    Plot("Commits", {"commits": "commits"}, is_optional=True),
+    Plot("Slowest statement", {"slowest_statement": "mean time"}, is_optional=True, is_peak=True),
+    Plot("CPU", {"cpu": "all instances"}),
+    Plot("Memory", {"memory": "all instances"}),
+)
 
 
 def _read_databases(clients: Clients) -> DatabaseList:
@@ -20,4 +37,16 @@ def databases(request: Request) -> View:
     listed = sorted(request.read("Databases", _read_databases).databases, key=lambda each: each.state in ("ready", "stopped"))
     volumes = request.read_optional("Volumes", from_fleet("volume.list", VolumeListing))
     variables = {"databases": request.paged(listed), "volumes": volumes and request.paged(volumes.volumes, "volumes")}
-    return View("fleet/databases.html", "Databases and volumes", variables)
+    return View("fleet/databases.html", "Databases and volumes", {**variables, "critical": _CRITICAL})
+
+
+def database(request: Request) -> View:
+    """Show a database's health, its instances, its slowest statements and its history."""
+    name = request.text("name")
+    view = next((each for each in request.read("Databases", _read_databases).databases if each.name == name), None)
+    if view is None:
+        raise NotFoundError(f"there is no database {name[:80]!r}")
+    charts = read_charts(request, "service", [name], _PLOTS)
+    read = from_fleet("db.statements", Statements, name=name)
+    slowest = request.read_optional("Statements", read, age_s=STATEMENTS_AGE_S) if view.activity else None
+    return View("fleet/database.html", name, {"database": view, "critical": _CRITICAL, "slowest": slowest, "charts": charts})
