@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-import signal
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -17,7 +16,8 @@ from typer import Option
 
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.sizes import format_size
-from loggos.cli.backup_output import Url, conclude, format_time, working
+from loggos.cli.backup_drill import drill, print_protections, protection_keys, read_protections, status
+from loggos.cli.backup_output import Url, conclude, format_time, unwind_on_stop_signals, working
 from loggos.cli.backup_schedule import dismiss, schedule_app
 from loggos.cli.cluster_choice import names_cluster
 from loggos.cli.connection import AdminOptions
@@ -32,10 +32,9 @@ from loggos.cli.framework import (
 )
 from loggos.cli.partial_restore import AsOption, PathOption, TableOption, TopicOption, restore_selection, select
 from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, open_repository
-from loggos.cli.restore_source import RehearsalOption, RestoreSource, SavedSecretsOption
+from loggos.cli.restore_source import LatestOption, RehearsalOption, RestoreSource, SavedSecretsOption
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
-from loggos.host.signals import stop_signals
 from loggos.operations.backup import verify_and_prune
 from loggos.operations.backup.manifest import Manifest
 from loggos.operations.backup.messages import BackupError
@@ -51,32 +50,32 @@ if TYPE_CHECKING:
 
 _REPORT_TIMEOUT_S: Final = 10.0
 _PROBLEMS_SHOWN: Final = 10
-_NOT_FOLDERS: Final = ("list", "restore", "rm", "status", "help")  # more likely a mistaken command than the place for a backup
+_NOT_FOLDERS: Final = ("list", "restore", "rm", "help")  # more likely a mistaken command than the place for a backup
 
 
 class _BackupGroup(CommandGroup):
-    """Takes `loggos backup URL` for `loggos backup create URL`."""
+    """Takes `loggos backup URL` for `loggos backup create URL`, and `loggos backup` without one for `loggos backup status`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        if args and args[0] not in (*self.commands, *_NOT_FOLDERS, "--help"):
+        takes_value = {flag: not getattr(each, "is_flag", False) for each in self.commands["status"].params for flag in each.opts}
+        words = [word for before, word in pairwise(["", *args]) if not takes_value.get(before)]
+        if all(word.partition("=")[0] in takes_value for word in words) and not ctx.resilient_parsing:
+            args = ["status", *args]
+        elif args and args[0] not in (*self.commands, *_NOT_FOLDERS, "--help"):
             args = ["create", *args]
         return super().parse_args(ctx, args)
 
 
 backup_app = command_group(
-    "Back up the cluster, and manage its backups. `loggos backup URL` is short for `loggos backup create URL`.\n\n"
+    "Back up the cluster, and manage its backups. `loggos backup URL` is short for `loggos backup create URL`, and "
+    "`loggos backup` for `loggos backup status`.\n\n"
     "Example: loggos backup /mnt/backups/loggos",
     _BackupGroup,
 )
 backup_app.add_typer(schedule_app, name="schedule")
 backup_app.command()(dismiss)
-
-
-def _unwind_on_stop_signals() -> None:
-    """Make SIGTERM and SIGHUP end the command by an exception, as Ctrl-C does, so that it releases its lock and its lease."""
-    for number in stop_signals():
-        if number != signal.SIGINT:
-            signal.signal(number, lambda received, _: sys.exit(128 + received))
+backup_app.command()(drill)
+backup_app.command()(status)
 
 
 def _summary(manifest: Manifest) -> dict[str, Any]:
@@ -114,7 +113,7 @@ def create(
     with reported("backup", url, admin) as report, working() as progress:
         repository = open_repository(url, passphrase_file, encrypt=encrypt)
         session = BackupSession(admin.client())
-        _unwind_on_stop_signals()
+        unwind_on_stop_signals()
         manifest, read_bytes, stored_bytes = take_backup(session, repository, progress, is_full=full)
         report.outcome = manifest.outcome
     if repository.has_passphrase and manifest.is_secured and not manifest.sealing_keys:
@@ -122,8 +121,13 @@ def create(
             "the backup lacks the key of the fleet's secrets, which nodes of release 0.8 or later give only to an administrator: "
             "use `loggos backup schedule`, or keep a copy of a node's secrets directory"
         )
-    if as_json:
-        totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes}
+    databases = []
+    with suppress(LoggosError):  # the backup is stored regardless
+        databases = [each for each in read_protections(admin.client()) if each.location == repository.location]
+    if not as_json:
+        print_protections(databases)
+    else:
+        totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes, "databases": protection_keys(databases)}
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))
     details = f", of which {format_size(stored_bytes)} had to be stored.{' It is encrypted.' * repository.has_passphrase}"
     conclude(manifest.outcome, as_json, details)
@@ -174,25 +178,35 @@ def verify(
 
     Example: loggos backup verify /mnt/backups/loggos
     """
+    from loggos.operations.offsite.archives import tail_problems
+
     with reported("verify", url, admin) as report, working() as progress:
         report.is_partial = bool(name)
         repository = open_repository(url, passphrase_file)
         found = Verifier(repository, progress).check([name] if name else repository.existing_names())
         damaged = [each for each in repository.names() if found.get(each)]  # a mistyped name is no damage
-        report.damage = "; ".join(f"backup {each} cannot be restored: {found[each][0]}" for each in damaged)
+        tail = [] if name else tail_problems(repository, progress)
+        causes = [f"backup {each} cannot be restored: {found[each][0]}" for each in damaged]
+        report.damage = "; ".join([*causes, *(f"what follows the newest backup is damaged: {each}" for each in tail[:1])])
     if not found:
         raise CommandError(Situation.NEGATIVE_RESULT, "a prune has deleted every backup that was being verified: verify again")
     if as_json:
-        print(json.dumps({"backups": [{"name": each, "problems": problems} for each, problems in found.items()]}))
+        backups = [{"name": each, "problems": problems} for each, problems in found.items()]
+        print(json.dumps({"backups": backups, **({"tail_problems": tail} if tail else {})}))
     for each, problems in () if as_json else found.items():
         print(f"{each}: {'CANNOT BE RESTORED' if problems else 'intact'}")
         for problem in problems[:_PROBLEMS_SHOWN]:
             print(f"  {problem}")
         if len(problems) > _PROBLEMS_SHOWN:
             print(f"  and {len(problems) - _PROBLEMS_SHOWN} more")
+    if tail and not as_json:
+        print("What follows the newest backup is damaged:", *tail, sep="\n  ")
     if any(found.values()):
         advice = "take another one with `loggos backup --full`, and delete backups/NAME.json of each that stays damaged"
         raise CommandError(Situation.NEGATIVE_RESULT, f"not every backup is intact: {advice}")
+    if tail:
+        advice = "take another backup, which makes it unnecessary"
+        raise CommandError(Situation.NEGATIVE_RESULT, f"what follows the newest backup is damaged: {advice}")
 
 
 @backup_app.command()
@@ -210,10 +224,13 @@ def prune(
 
     Example: loggos backup prune /mnt/backups/loggos --keep 7
     """
+    from loggos.operations.databases.drill import drilled_backups
+
     with reported("prune", url, admin) as report, working():
         report.is_partial = dry_run
-        _unwind_on_stop_signals()
-        pruned = verify_and_prune.prune(open_repository(url, passphrase_file), keep, is_dry_run=dry_run)
+        unwind_on_stop_signals()
+        repository = open_repository(url, passphrase_file)
+        pruned = verify_and_prune.prune(repository, keep, also_keep=drilled_backups(repository), is_dry_run=dry_run)
     if as_json:
         print(json.dumps(pruned._asdict()))
         return
@@ -232,6 +249,7 @@ def restore(
     passphrase_file: PassphraseFileOption = None,
     saved_secrets: SavedSecretsOption = None,
     rehearsal: RehearsalOption = False,
+    latest: LatestOption = False,
     topic: TopicOption = None,
     path: PathOption = None,
     table: TableOption = None,
@@ -251,9 +269,9 @@ def restore(
     """
     from loggos.operations.partial_restore.source import BackupReader
 
-    is_whole = any((config, data, nodes, consensus, saved_secrets, rehearsal))
+    is_whole = any((config, data, nodes, consensus, saved_secrets, rehearsal, latest))
     if selection := select(target, is_whole=is_whole, topic=topic, path=path, table=table):
-        _unwind_on_stop_signals()
+        unwind_on_stop_signals()
         with working() as progress:
             repository = open_repository(url, passphrase_file)
             backup = BackupReader(repository, repository.manifest(name), progress)
@@ -267,7 +285,8 @@ def restore(
             "name either a node's configuration with --config, or a directory for `loggos up` with --data. "
             "On a fresh machine, run `loggos init --restore URL`"
         )
-    _restore_whole(RestoreSource(url, name, passphrase_file, saved_secrets, rehearsal), config, data, nodes or 3, consensus)
+    source = RestoreSource(url, name, passphrase_file, saved_secrets, rehearsal, latest)
+    _restore_whole(source, config, data, nodes or 3, consensus)
 
 
 def _restore_whole(source: RestoreSource, config: Path | None, data: Path | None, nodes: int, consensus: str | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ from typer import Argument, Exit
 from loggos.base.sizes import format_size
 from loggos.cli.exit_codes import CommandError, ExitCode, Situation, situation_of, warn
 from loggos.client.admin_api import AdminError
+from loggos.host.signals import stop_signals
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.outcome import Outcome
 
@@ -26,6 +28,13 @@ Url = Annotated[str, Argument(metavar="URL", help="A folder, or an fsspec URL su
 def format_time(wall_ms: int) -> str:
     """Return a time in UTC."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(wall_ms / 1000))
+
+
+def unwind_on_stop_signals() -> None:
+    """Make SIGTERM and SIGHUP end the command by an exception, as Ctrl-C does, so that it releases its lock and its lease."""
+    for number in stop_signals():
+        if number != signal.SIGINT:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
 
 
 def conclude(outcome: Outcome, as_json: bool, details: str = ".") -> None:
@@ -53,6 +62,7 @@ class _ProgressDisplay:
             return
         self._step = step
         self._shown_s = now_s
+        done_bytes = min(done_bytes, total_bytes)  # which may be an estimate
         line = f"{step}: {format_size(done_bytes)} of {format_size(total_bytes)}" if total_bytes else step
         if self._is_terminal:
             bar = "━" * (_BAR_WIDTH * done_bytes // max(total_bytes, 1))

@@ -19,7 +19,7 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import CommandGroup, JsonOption, command_group
 from loggos.cli.options import PERIOD_MS, as_typed
 from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, schedule_passphrase
-from loggos.operations.backup.schedule import Access, Schedule, Status, Step
+from loggos.operations.backup.schedule import HOUR_MS, Access, Schedule, Status, Step
 from loggos.operations.backup.schedule_client import ScheduleClient, location_of
 from loggos.operations.backup.schedule_folder import mark_folder
 from loggos.operations.backup.schedule_health import failed_checks, summarize
@@ -27,6 +27,8 @@ from loggos.operations.backup.store import gather_options
 from loggos.operations.settings import VALUE_BYTES_MAX
 
 NIGHTLY: Final = "0 2 * * *"
+DRILL_EVERY_MS: Final = 24 * HOUR_MS
+_OFF: Final = -1
 _SHOW: Final = "loggos backup schedule show"
 
 Which = Annotated[str, Argument(metavar="[URL]", help="The schedule's location [default: the only one]", show_default=False)]
@@ -34,6 +36,12 @@ Full = Annotated[bool, Option("--full", help="Take this one backup as `loggos ba
 Keep = Annotated[
     int | None,
     Option(min=0, metavar="N", help="Backups to keep, besides the last verified one; 0 keeps all [default: unchanged, or 7]"),
+]
+DrillEvery = Annotated[
+    int | None,
+    PERIOD_MS.or_word("off", _OFF).option(
+        help="How often a restore drill follows a backup; 0 for each, or off [default: unchanged, or 1d]", show_default=False
+    ),
 ]
 NoWait = Annotated[bool, Option("--no-wait", help="Do not wait for the backup")]
 
@@ -65,6 +73,7 @@ def set_schedule(
     ] = None,
     keep: Keep = None,
     verify_every: Annotated[int, PERIOD_MS.option(help="How often to verify the newest backup; 0 for each")] = as_typed("7d"),
+    drill_every: DrillEvery = None,
     stall_timeout: Annotated[
         int, PERIOD_MS.within("1s").option(help="End and retry a step without progress for so long")
     ] = as_typed("15m"),
@@ -94,6 +103,7 @@ def set_schedule(
             schedule = replace(schedule, folder_id=_prepare_folder(client, schedule.location))
         trial = client.try_out(schedule, access)
         schedule = replace(schedule, keep=_default_keep(client, schedule, trial) if keep is None else keep)
+        schedule = replace(schedule, drill_every_ms=_drill_every_ms(client, schedule, drill_every))
         if schedule.keep and not all(each.may_delete for each in trial.checks.values()):
             warn("this key may not delete, so the schedule keeps all backups: run `loggos backup prune` with a key that may")
             schedule = replace(schedule, keep=0)
@@ -115,6 +125,13 @@ def _default_keep(client: ScheduleClient, schedule: Schedule, trial: Status) -> 
             "say how many to keep with --keep N, or --keep 0 for all"
         )
     return schedule.keep
+
+
+def _drill_every_ms(client: ScheduleClient, schedule: Schedule, given: int | None) -> int | None:
+    if given is not None:
+        return None if given == _OFF else given
+    former = _schedules(client).get(schedule.location)
+    return former[0].drill_every_ms if former else DRILL_EVERY_MS
 
 
 def _parse_times(cron: str, zone: str, every_ms: int | None, verify_every_ms: int, stall_ms: int) -> Schedule:
@@ -148,7 +165,8 @@ def _schedules(client: ScheduleClient) -> dict[str, tuple[Schedule, Status]]:
     return {each.status.location: (each.schedule, each.status) for each in client.destinations() if each.schedule}
 
 
-def _find(client: ScheduleClient, url: str) -> Schedule:
+def find_schedule(client: ScheduleClient, url: str) -> Schedule:
+    """Return the schedule of a location, or the only one without `url`. Raises CommandError or ConfigError."""
     found = _schedules(client)
     if not found:
         raise CommandError(Situation.NOT_FOUND, "there is no backup schedule: set one with `loggos backup schedule URL`")
@@ -210,6 +228,7 @@ def _print(found: list[tuple[Schedule, Status]], as_json: bool) -> None:
             ("last backup", f"{each.last.name}, {format_size(each.last.size)}" if each.last else "none"),
             *(("incomplete", warning) for warning in each.warnings),
             ("last verified", f"{each.verified or 'none'} (every {each.verify_every})"),
+            ("drills", f"every {each.drill_every}; `loggos backup` shows their results" if each.drill_every else "off"),
             *((f"{step} failed", reason) for step, reason in each.failures.items()),
             ("running", each.running) if each.running else (f"next {each.next_step}", format_time(each.next_ms)),
         ]
@@ -239,7 +258,7 @@ def run(admin: AdminOptions, url: Which = "", full: Full = False, no_wait: NoWai
     from loggos.local.backup_folder import open_to_node
 
     client = ScheduleClient(admin.client())
-    schedule = _find(client, url)
+    schedule = find_schedule(client, url)
     if schedule.folder_id:
         open_to_node(Path(schedule.location))
     request = client.request(schedule.location, is_full=full)
@@ -255,7 +274,7 @@ def rm(admin: AdminOptions, url: Which = "", as_json: JsonOption = False) -> Non
     from loggos.local.backup_folder import close_to_node
 
     client = ScheduleClient(admin.client())
-    location = _find(client, url).location
+    location = find_schedule(client, url).location
     client.remove(location)
     close_to_node(Path(location))
     print(json.dumps({"removed": location}) if as_json else f"Removed the schedule. The backups in {location} stay.")

@@ -1,27 +1,36 @@
-"""`loggos db restore` and `delete-archive`."""
+"""`loggos db restore`, `base-backup` and `delete-archive`."""
 
 from __future__ import annotations
 
 import json
+import re
+import threading
 import time
-from typing import Annotated
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Annotated, Final
 
 import msgspec
 from typer import Argument, Option
 
 from loggos.base.errors import LoggosError
+from loggos.base.retrying import poll
+from loggos.cli.backup_output import working
 from loggos.cli.connection import fleet_client
 from loggos.cli.db_views import find_database, status_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
-from loggos.cli.fleet.rollout import ChangeOptions, await_rollout, require_success
+from loggos.cli.fleet.rollout import DEFAULT_TIMEOUT, ChangeOptions, TimeoutOption, await_rollout, require_success
 from loggos.cli.fleet.run import call_apply
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption
 from loggos.cli.moments import parse_moment
 from loggos.cli.options import confirm
+from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Submission
 from loggos.fleet.postgres.archive_status import FLUSH_S, utc_text
 from loggos.fleet.workloads import WorkloadSpec
+from loggos.operations.workloads.logs import read_logs
 
+_PROGRESS: Final = re.compile(rb"WARNING: (?:([\w ]+): (\d+) of (\d+) MiB|(taking the first base backup))")  # the launcher's lines
 _Database = Annotated[str, Argument(metavar="NAME", help="A database, such as shop.db")]
 
 
@@ -56,7 +65,9 @@ def restore(
             print(f"Restoring {name} as of {utc_text(time_ms) if time_ms else 'its last commit'} into {spec.name}.", flush=True)
         if not options.detach:
             revisions = {each.name: each.revision for each in submission.workloads}
-            require_success(await_rollout(api, revisions, options.timeout_s, options.as_json), revisions)
+            with _showing_progress(api.copy(), spec.name):
+                statuses = await_rollout(api, revisions, options.timeout_s, options.as_json)
+            require_success(statuses, revisions)
     skipped = () if options.detach else _warnings_of(options.cluster, spec.name)
     for sentence in skipped:
         warn(sentence)
@@ -69,12 +80,58 @@ def restore(
         print(f'to [postgres.{short}], write uses = ["{short}"], and apply the file.')
 
 
+@contextmanager
+def _showing_progress(api: FleetClient, name: str) -> Iterator[None]:
+    """Show the progress of a database's recovery during the block, if the user may read its logs."""
+    done = threading.Event()
+
+    def follow() -> None:
+        cursor = None
+        with api, suppress(LoggosError):
+            while not done.wait(1):
+                logs = read_logs(api, name, cursor)
+                cursor = logs.cursor
+                for step, done_mib, total_mib, last in _PROGRESS.findall(b"".join(each.data for each in logs.output)):
+                    if not done.is_set():
+                        progress((step or last).decode(), int(done_mib or 0) << 20, int(total_mib or 0) << 20)
+
+    with working() as progress:
+        threading.Thread(target=follow, daemon=True).start()
+        try:
+            yield
+        finally:
+            done.set()
+
+
 def _warnings_of(cluster: str, name: str) -> tuple[str, ...]:
     """Return what a restored database runs without. The restore has succeeded even if the admin port cannot be reached."""
     try:
         return find_database(status_client(cluster), name).warnings
     except LoggosError as error:
         return (f"{name} is restored, but its extensions were not checked: {error}. See `loggos db show {name}`.",)
+
+
+def base_backup(
+    name: _Database,
+    timeout_s: TimeoutOption = DEFAULT_TIMEOUT,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Add a base backup to a database's archive at once, as after a failed restore drill.
+
+    The next `loggos backup` carries it off the machines.
+
+    Example: loggos db base-backup shop.db
+    """
+    with fleet_client(cluster) as api:
+        asked_ms = api.call_through_election("db.base_backup", name=name)
+        read = lambda: api.call_through_election("db.archive", name=name)
+        archive = poll(read, timeout_s or float("inf"), 1, until=lambda found: found["base_backup_ms"] > asked_ms)
+    if (ended_ms := archive["base_backup_ms"]) <= asked_ms:
+        why = archive["failure"] or f"see `loggos db show {name}`"
+        raise CommandError(Situation.NEGATIVE_RESULT, f"{name} is still at its base backup after --timeout: {why}")
+    text = f"{name} has a base backup from {utc_text(ended_ms)}."
+    print(json.dumps({"name": name, "base_backup_ms": ended_ms}) if as_json else text)
 
 
 def delete_archive(

@@ -30,7 +30,7 @@ ROUTE_RIGHTS = {
     "exec": "exec.target exec.open exec.read exec.write exec.close db.session",
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"
-    " volume.copy volume.restore db.flush db.plan_restore db.delete_archive"
+    " volume.copy volume.restore db.flush db.base_backup db.plan_restore db.delete_archive"
     " secret.change plan.keep certificate.retry fleet.restart app.revert app.stop image.targets plan.release"
     " volume.remove db.switchover measure.start measure.follow measure.stop",
 }

@@ -9,10 +9,12 @@ import msgspec
 
 from loggos.admin.api.calls import AdminCall, Right
 from loggos.base.errors import NotReadyError
+from loggos.fleet.api.calls import FleetRight, allows
 from loggos.node.api import ApiError, Arguments, Route
+from loggos.operations.backup.drills import Drill
 from loggos.operations.backup.messages import AnyDataRequest, Begun
 from loggos.operations.backup.preparation import prepare
-from loggos.operations.backup.records import record_result
+from loggos.operations.backup.records import record_drill, record_result
 from loggos.operations.backup.rehearsal import is_rehearsal
 from loggos.operations.backup.schedule import Result, Step
 from loggos.operations.backup.schedule_health import Destination
@@ -75,6 +77,14 @@ class Report(Arguments, frozen=True):
     is_damage: bool = False
     name: Annotated[str, msgspec.Meta(max_length=64)] = ""
     warning: str = ""
+
+
+class Drilled(Arguments, frozen=True):
+    """The arguments of the admin API call that reports how a user's restore drill of a database has ended."""
+
+    location: str
+    database: str
+    drill: Drill
 
 
 def _refuse_rehearsal(call: AdminCall) -> None:
@@ -165,8 +175,16 @@ async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:
 
 
 async def list_destinations(call: AdminCall, arguments: Arguments) -> list[Destination]:
-    """Return the backups, the schedule and the status of each location."""
-    return call.node.backups.destinations()
+    """Return the backups, the schedule and the status of each location, with the databases that the caller may view."""
+    may_view = lambda name: allows(call.principal, FleetRight.VIEW, name)
+    return [each.with_databases(filter(may_view, each.databases)) for each in call.node.backups.destinations()]
+
+
+async def report_drill(call: AdminCall, arguments: Drilled) -> None:
+    """Record a drill. One that has failed is a problem until another passes at that location."""
+    if not allows(call.principal, FleetRight.VIEW, arguments.database):
+        raise ApiError(f"user {call.principal.name} may not view {arguments.database[:80]}", 403)
+    await record_drill(call.node, arguments.location, arguments.database, arguments.drill)
 
 
 async def report(call: AdminCall, arguments: Report) -> None:
@@ -196,6 +214,7 @@ async def publish_topic(call: AdminCall, arguments: Publication) -> None:
 ROUTES: Final = {
     "backup/destinations": Route(Right.BACKUP, Arguments, list_destinations),
     "backup/report": Route(Right.BACKUP, Report, report),
+    "backup/drilled": Route(Right.BACKUP, Drilled, report_drill),
     "backup/list": Route(Right.BACKUP, Arguments, list_backups),
     "backup/node": Route(Right.BACKUP, Arguments, identify),
     "backup/prepare": Route(Right.BACKUP, Arguments, prepare_fleet),

@@ -30,6 +30,7 @@ from loggos.node.log_listeners import BaseLogListener
 from loggos.node.proposals import Proposer
 from loggos.node.replica import Replica
 from loggos.node.wire import frame
+from loggos.operations.backup.drill_health import DRILL_METRICS, drill_problems
 from loggos.operations.backup.messages import ADMIN, CHUNK_LENGTH, PIECE_BYTES, SOCKET, AnyDataRequest, Begun, FrameType
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule_health import BACKUP_METRICS, Destination, backup_problems
@@ -93,7 +94,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
         replica.subscribe(BACKUPS, self)
         plan = lambda changed, cluster_ms: self.machine.overdue(cluster_ms)
         self._controller = Controller(self._context.env, replica, BACKUPS, (self.machine.backups,), plan)
-        self._context.metrics.add(BACKUP_METRICS, self.destinations)
+        self._context.metrics.add((*BACKUP_METRICS, *DRILL_METRICS), self.destinations)
 
     def destinations(self) -> list[Destination]:
         """Return the backups, the schedule and the status of each location."""
@@ -101,7 +102,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
     def problems(self) -> list[Problem]:
         now_ms = self._context.env.clock.wall_ms()
-        return [*backup_problems(self.destinations(), now_ms), *offsite_problems(self._replica.registry, now_ms)]
+        found = self.destinations()
+        return [*backup_problems(found, now_ms), *drill_problems(found, now_ms), *offsite_problems(self._replica.registry, now_ms)]
 
     async def stop(self) -> None:
         """Stop the background task that ends the backups whose clients have stopped renewing them."""

@@ -6,6 +6,7 @@ rows and the time alone, so any node can continue after any other, and a step th
     backup   is due at the first scheduled time after the last one began, or on request
     verify   follows a backup, if the last verified one is older than `verify_every_ms`
     prune    follows a backup, once some backup is verified, and unless the last verification has failed
+    drill    follows a backup, for each database whose last one has failed or is older than `drill_every_ms` (drills.py)
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.durations import duration
+from loggos.operations.backup.drills import Drill, Drills, after_backup, after_drill, next_drill
 from loggos.operations.backup.outcome import Outcome
 
 SCHEDULE: Final = "backup-schedule"  # the kinds of the two rows
@@ -41,6 +43,7 @@ class Step(StrEnum):
     BACKUP = "backup"
     VERIFY = "verify"
     PRUNE = "prune"
+    DRILL = "drill"  # never stored, because earlier releases could not decode it
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,6 +55,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     every_ms: int = 0
     keep: int = 7  # 0 never prunes
     verify_every_ms: int = 7 * 24 * HOUR_MS
+    drill_every_ms: int | None = None  # None for no drills
     stall_ms: int = 900_000  # a step that makes no progress for this long is ended
     is_encrypted: bool = False
     folder_id: str = ""  # see schedule_folder.py
@@ -91,6 +95,8 @@ class Result(msgspec.Struct, frozen=True, omit_defaults=True):
     vanished: str = ""  # of a backup: the oldest one that the store has lost
     held: tuple[str, ...] = ()  # of a backup: see `Status.held`
     warning: str = ""  # of a backup: what it lacks
+    needs_drill: dict[str, bool] = {}  # of a backup: for each of its databases
+    drill: Drill | None = None  # of a drill, unless the backup does not have the database
     backups: int = 0  # of a check: how many the store holds
     may_delete: bool = True  # of a check
     is_on_data_disk: bool = False  # of a check
@@ -108,7 +114,10 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """The step that a node is running. `request` is the latest request that it serves."""
+    """The step that a node is running. `request` is the latest request that it serves.
+
+    The drill of the database `drill` is stored as a verification.
+    """
 
     node: int
     step: Step
@@ -117,6 +126,13 @@ class Lease(msgspec.Struct, frozen=True):
     request: int = 0
     done_bytes: int = 0
     total_bytes: int = 0
+    drill: str = ""
+    phase: str = ""  # of a drill
+
+    @property
+    def work(self) -> str:
+        """The step, for people."""
+        return f"drill of {self.drill}" if self.drill else self.step
 
 
 class Taken(msgspec.Struct, frozen=True):
@@ -149,6 +165,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     succeeded_ms: dict[Step, int] = {}
     failures: dict[Step, Failure] = {}
     dismissed_ms: int = 0  # backups that began up to this time raise no problem
+    drills: Drills = {}
 
     @property
     def is_damaged(self) -> bool:
@@ -195,6 +212,8 @@ def plan(schedule: Schedule, status: Status, now_ms: int) -> Plan:
         due[Step.VERIFY] = retry_ms.get(Step.VERIFY, 0)
     if schedule.keep and status.verified and Step.VERIFY not in retry_ms and (not status.is_pruned or Step.PRUNE in retry_ms):
         due[Step.PRUNE] = retry_ms.get(Step.PRUNE, 0)
+    if drill := next_drill(status.drills):
+        due[Step.DRILL] = drill[0]
     if Step.BACKUP in retry_ms:
         due[Step.BACKUP] = min(retry_ms[Step.BACKUP], schedule.after(status.failures[Step.BACKUP].wall_ms))
     elif needs_repair:
@@ -220,12 +239,20 @@ def begun(status: Status, node: int, step: Step, now_ms: int) -> Status:
         status = replace(status, interruptions=status.interruptions + 1)
         if status.interruptions > _INTERRUPTIONS_MAX:
             reason = f"it was interrupted {status.interruptions} times in a row, because its node stopped or lost the quorum"
-            status = recorded(status, abandoned.step, Result(reason), now_ms, abandoned.node)
+            if abandoned.drill:
+                status = _drilled(status, abandoned.drill, Result(reason), now_ms)
+            else:
+                status = recorded(status, abandoned.step, Result(reason), now_ms, abandoned.node)
+    if step is Step.DRILL and (drill := next_drill(status.drills)):
+        return replace(status, lease=Lease(node, Step.VERIFY, now_ms, now_ms, status.requested, drill=drill[1]))
     return replace(status, lease=Lease(node, step, now_ms, now_ms, status.requested))
 
 
 def finished(status: Status, lease: Lease, result: Result, now_ms: int, speed: float = 1.0) -> Status:
     """Return the status once the step of `lease` has ended."""
+    if lease.drill:
+        status = replace(_drilled(status, lease.drill, result, now_ms, speed), lease=None, interruptions=0)
+        return replace(status, worked_ms=now_ms) if result.drill and result.drill.result != "unfinished" else status
     status = replace(recorded(status, lease.step, result, now_ms, lease.node, speed), lease=None, interruptions=0)
     if lease.step is Step.BACKUP:
         status = replace(status, served=lease.request)
@@ -242,6 +269,7 @@ def finished(status: Status, lease: Lease, result: Result, now_ms: int, speed: f
         held=result.held,
         warning=result.warning[:REASON_CHARS_MAX],
         is_pruned=False,
+        drills=after_backup(status.drills, result.needs_drill, lease.began_ms, now_ms),
         wants_full=status.wants_full and status.requested > lease.request,
         failures={step: replace(each, retry_ms=0) for step, each in status.failures.items()},
     )
@@ -249,6 +277,13 @@ def finished(status: Status, lease: Lease, result: Result, now_ms: int, speed: f
         return status
     reason = f"backup {result.vanished} has vanished from the store, and not by a prune: check what else deletes files there"
     return recorded(replace(status, verified=None), Step.VERIFY, Result(reason, is_damage=True), now_ms, lease.node, speed)
+
+
+def _drilled(status: Status, database: str, result: Result, now_ms: int, speed: float = 1.0) -> Status:
+    if result.drill is None and not result.error:
+        return replace(status, drills={name: each for name, each in status.drills.items() if name != database})
+    drill = result.drill or Drill(status.last.name if status.last else "", now_ms, result.error)
+    return replace(status, drills=after_drill(status.drills, database, drill, speed))
 
 
 def recorded(status: Status, step: Step, result: Result, now_ms: int, node: int = 0, speed: float = 1.0) -> Status:

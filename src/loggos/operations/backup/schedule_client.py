@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import secrets
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from loggos.base.errors import ConfigError
 from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
+from loggos.operations.backup.drills import Drill, DrillRecord, requested
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.schedule import (
@@ -100,20 +101,47 @@ class ScheduleClient:
         return self._change(location, change).requested
 
     def wait(self, schedule: Schedule, request: int, progress: Callable[[str, int, int], None]) -> Status:
-        """Return the status once a requested backup has failed, or has ended together with the steps that follow it."""
+        """Return the status once a requested backup has failed, or has ended together with its verification and prune."""
         status = Status(location=schedule.location)
         for status in self._watch(row_name(schedule.location), schedule.location):
             if status.requested < request:
                 raise BackupError(f"the schedule of {schedule.location} was removed meanwhile")
             if (lease := status.lease) and lease.total_bytes:
-                progress(f"{lease.step} on node {lease.node}", lease.done_bytes, lease.total_bytes)
+                progress(f"{lease.work} on node {lease.node}", lease.done_bytes, lease.total_bytes)
             now_ms = time.time_ns() // 1_000_000
             step, _ = plan(schedule, status, now_ms)
             has_failed = any(each.retry_ms for each in status.failures.values())
-            if status.served >= request and (has_failed or step is Step.BACKUP):
+            if status.served >= request and (has_failed or step in (Step.BACKUP, Step.DRILL)):
                 return status
         reasons = failed_checks(status) or "see `loggos status`"
         raise BackupError(f"no node has worked on the backup for {_PATIENCE_S:.0f} s, and it stays due: {reasons}")
+
+    def drill(self, location: str, databases: Sequence[str], progress: Callable[[str, int, int], None]) -> dict[str, Drill]:
+        """Let the nodes drill these databases, and return the first result for each."""
+        if not databases:
+            return {}
+        now_ms = time.time_ns() // 1_000_000
+
+        def change(status: Status) -> Status:
+            records = {name: requested(status.drills.get(name, DrillRecord()), now_ms) for name in databases}
+            return replace(status, drills=status.drills | records)
+
+        before = self._change(location, change).drills
+        results: dict[str, Drill] = {}
+        status = Status(location=location)
+        for status in self._watch(row_name(location), location):
+            if lease := status.lease:
+                step = f"{lease.drill}: {lease.phase or 'preparing'}" if lease.drill else f"waiting for the {lease.step} step"
+                progress(step, lease.done_bytes, lease.total_bytes)
+            for name in databases:
+                if (record := status.drills.get(name)) is None:
+                    results.setdefault(name, Drill("", now_ms, "the newest backup does not have it"))
+                elif (latest := record.latest) is not None and latest != before[name].latest:
+                    results.setdefault(name, latest)
+            if len(results) == len(databases):
+                return results
+        reasons = failed_checks(status) or "see `loggos status`"
+        raise BackupError(f"no node has worked on the drill for {_PATIENCE_S:.0f} s, and it stays due: {reasons}")
 
     def remove(self, location: str) -> None:
         """Remove a schedule with its credentials, and end its problems."""

@@ -161,7 +161,8 @@ class _Worker:
         admin = context.admin
         lease_s = 2 * CHECK_S if step is Step.CHECK else _GIVE_UP_S
         node = (admin.consoles, admin.profile, context.view.assignment.authorization, context.config.data)
-        job = Job(step, self._schedule, access, self._status, *node, lease_s)
+        cluster = context.config.seen_locally(context.config.client_address)
+        job = Job(step, self._schedule, access, self._status, *node, lease_s, cluster)
         try:
             self._process = StepProcess(job)
         except OSError as error:
@@ -192,6 +193,7 @@ class _Worker:
             return
         latest = process.latest
         renewed = replace(lease, renewed_ms=_wall_ms(), done_bytes=latest.done_bytes, total_bytes=latest.total_bytes)
+        renewed = replace(renewed, phase=latest.phase if lease.drill else "")
         if self._store(replace(self._status, lease=renewed)):
             self._renewed_s = now_s
             process.renew()
@@ -207,9 +209,9 @@ class _Worker:
         else:
             status = schedules.finished(self._status, self._lease, result, _wall_ms(), 1 / context.scaled(1))
         if self._store(status):
-            fields = {"step": self._lease.step if self._lease else Step.CHECK, "location": status.location}
-            if result.error:
-                logger.warning("scheduled backup step failed", fields | {"reason": result.error})
+            fields = {"step": self._lease.work if self._lease else Step.CHECK, "location": status.location}
+            if reason := result.drill.error if result.drill else result.error:
+                logger.warning("scheduled backup step failed", fields | {"reason": reason})
             else:
                 logger.info("scheduled backup step succeeded", fields | {"backup": result.name})
             self.stop()

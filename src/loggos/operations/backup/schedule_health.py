@@ -41,11 +41,20 @@ class Destination(msgspec.Struct, frozen=True):
     status: Status
     schedule: Schedule | None = None
     backups: list[BackupRow] = []
+    databases: tuple[str, ...] = ()  # that the cluster has, and that need drills
 
     @property
     def complete_ms(self) -> int:
         """When the newest complete backup began, or 0."""
         return next((each.began_wall_ms for each in self.backups if each.is_complete), 0)
+
+    def with_databases(self, names: Iterable[str]) -> Destination:
+        """Return it with these databases, and without the drills of others."""
+        names = tuple(names)
+        status = self.status
+        drills = {name: each for name, each in status.drills.items() if name in names}
+        lease = replace(status.lease, drill="") if status.lease and status.lease.drill not in names else status.lease
+        return replace(self, status=replace(status, drills=drills, lease=lease), databases=names)
 
     @property
     def incomplete(self) -> set[str]:
@@ -71,12 +80,14 @@ class Summary(msgspec.Struct, frozen=True):
     next_step: Step
     next_ms: int
     warnings: tuple[str, ...] = ()  # what the last backup lacks
+    drill_every: str = ""  # or "" without drills
 
 
 def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
     """Return what the command line and the console show of a schedule."""
     lease = status.running(now_ms)
     step, due_ms = plan(schedule, status, now_ms)
+    drill_ms = schedule.drill_every_ms
     return Summary(
         location=schedule.location,
         when=schedule.when,
@@ -88,10 +99,11 @@ def summarize(schedule: Schedule, status: Status, now_ms: int) -> Summary:
         last=status.last,
         verified=status.verified.name if status.verified else "",
         failures={step: each.reason for step, each in status.failures.items()},
-        running=f"{lease.step} on node {lease.node}" if lease else "",
+        running=f"{lease.work} on node {lease.node}" if lease else "",
         next_step=step,
         next_ms=due_ms,
         warnings=status.outcome.warnings if status.outcome else (),
+        drill_every="" if drill_ms is None else duration(drill_ms) if drill_ms else "backup",
     )
 
 
@@ -214,7 +226,7 @@ def _overdue_by_schedule(found: Destination, now_ms: int) -> Problem | None:
     cause = "; ".join(filter(None, [f"it was due {duration(now_ms - due_ms)} ago", failed_checks(status)]))
     remedy = "let a running node reach the store: `loggos backup schedule show` lists which can"
     if lease and is_slow:
-        cause += f"; node {lease.node} has been at the step {lease.step} for {duration(now_ms - lease.began_ms)}"
+        cause += f"; node {lease.node} has been at the step {lease.work} for {duration(now_ms - lease.began_ms)}"
         remedy = "check the speed of the store, and of the network to it"
     return _problem("backup_overdue", status.location, "The backup to {} is overdue", cause, remedy, _RETRIES_S)
 

@@ -34,6 +34,7 @@ class Job(msgspec.Struct, frozen=True):
     authorization: str
     data: str
     lease_s: float
+    cluster: str = ""  # the node's ZooKeeper address
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -42,6 +43,7 @@ class Message(msgspec.Struct, frozen=True):
     done_bytes: int = 0
     total_bytes: int = 0
     result: Result | None = None
+    phase: str = ""
 
 
 class StepProcess:

@@ -16,18 +16,23 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.client.admin_api import AdminClient
+from loggos.operations.backup.drills import Drill, needs_drill
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.schedule import REASON_CHARS_MAX, Result, Step, scheduled_ms
+from loggos.operations.backup.schedule_client import ScheduleClient
 from loggos.operations.backup.schedule_folder import require_folder
 from loggos.operations.backup.schedule_process import STOP_S, Job, Message
 from loggos.operations.backup.session import BackupSession
 from loggos.operations.backup.store import DeleteDeniedError, StoreError, StoreUnavailableError
 from loggos.operations.backup.take_backup import take_backup
 from loggos.operations.backup.verify_and_prune import Verifier, prune
+from loggos.operations.databases.drill import BackupDrills, drilled_backups
+from loggos.operations.offsite.archives import tail_problems
 
 _PROGRESS_EVERY_S: Final = 0.25
 _HELD_AT_EACH_END: Final = 50  # bounds the status, which every renewal of a lease writes to the log
@@ -46,7 +51,7 @@ class _Steps:
     def run(self) -> Result:
         """Carry out the job's step."""
         steps = {Step.CHECK: self._check, Step.BACKUP: self._back_up, Step.VERIFY: self._verify, Step.PRUNE: self._prune}
-        result = steps[self._job.step]()
+        result = (steps | {Step.DRILL: self._drill})[self._job.step]()
         self._require_folder()
         return result
 
@@ -58,7 +63,7 @@ class _Steps:
         if time.monotonic() - self._reported_s > _PROGRESS_EVERY_S:
             self._reported_s = time.monotonic()
             self._require_folder()
-            _send(Message(done_bytes, total_bytes))
+            _send(Message(done_bytes, total_bytes, phase=step))
 
     def _check(self) -> Result:
         repository = self._repository
@@ -95,6 +100,7 @@ class _Steps:
         now_ms = time.time_ns() // 1_000_000
         if is_repair and status.last and now_ms < scheduled_ms(self._job.schedule, status, now_ms):
             repository.mark("replaced", status.last.name)
+        databases = {name for each in ScheduleClient(self._api).destinations() for name in each.databases}
         session = BackupSession(self._api)
         take = partial(take_backup, session, repository, self._progress, is_full=status.wants_full or is_repair)
         held = repository.names()  # listed first, so that a loss during this backup is noticed by the next
@@ -107,7 +113,9 @@ class _Steps:
         held.append(manifest.name)
         del held[_HELD_AT_EACH_END:-_HELD_AT_EACH_END]
         warning = manifest.outcome.warning
-        return Result(name=manifest.name, size=manifest.size, vanished=min(lost, default=""), held=tuple(held), warning=warning)
+        result = Result(name=manifest.name, size=manifest.size, vanished=min(lost, default=""), held=tuple(held), warning=warning)
+        every_ms = self._job.schedule.drill_every_ms
+        return replace(result, needs_drill={name: needs_drill(status.drills.get(name), every_ms, now_ms) for name in databases})
 
     def _make_room(self, error: StoreError) -> bool:
         """Prune after the store has failed a backup, and return whether that freed anything. No error code means "full" to all.
@@ -125,7 +133,7 @@ class _Steps:
             spared = names
             is_sound = Step.VERIFY not in status.failures and not self._repository.lost(status.held)
             if is_sound and status.verified and status.verified.name in names:
-                spared = [status.verified.name]
+                spared = [status.verified.name, *drilled_backups(self._repository)]
             run = partial(prune, self._repository, keep, also_keep=spared, progress=self._progress)
             if not isinstance(error, StoreUnavailableError) or run(is_dry_run=True).removed:
                 return run().freed_bytes > 0
@@ -142,8 +150,26 @@ class _Steps:
         if problems:
             more = f", and {len(problems) - 1} more" if len(problems) > 1 else ""
             return Result(f"backup {name} cannot be restored: {problems[0]}{more}", is_damage=True)
+        if found := tail_problems(self._repository, self._progress):
+            return Result(f"what follows the newest backup is damaged: {found[0]}", is_damage=True)
         self._repository.mark("verified", name)
         return Result(name=name)
+
+    def _drill(self) -> Result:
+        job = self._job
+        assert job.status.lease is not None
+        database = job.status.lease.drill
+        self._repository.check_passphrase()  # or a wrong one would look like damage
+        name = self._repository.existing_names()[-1]
+        try:
+            backup = BackupDrills(self._repository, name)
+        except StoreError:
+            raise
+        except BackupError as error:
+            return Result(drill=Drill(name, time.time_ns() // 1_000_000, str(error), is_damage=True))
+        if database not in backup.databases:
+            return Result()
+        return Result(drill=backup.run(database, job.cluster, job.profile, self._progress))
 
     def _prune(self) -> Result:
         assert self._job.status.verified is not None
@@ -155,7 +181,8 @@ class _Steps:
         if not self._is_own_repository():
             return Result("this cluster has no record of the newest backup there, so nothing was deleted")
         try:
-            prune(self._repository, self._job.schedule.keep, also_keep=[verified], progress=self._progress)
+            spared = [verified, *drilled_backups(self._repository)]
+            prune(self._repository, self._job.schedule.keep, also_keep=spared, progress=self._progress)
         except DeleteDeniedError as error:
             return Result(f"{error}. If this key must not delete, set the schedule again with `--keep 0`")
         return Result(name=verified)

@@ -12,6 +12,7 @@ from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.repository import Repository, object_path
 from loggos.operations.backup.repository_lock import RepositoryLock
 from loggos.operations.backup.store import DeleteDeniedError, StoreError
+from loggos.operations.backup.tail import plan_trimming
 from loggos.operations.backup.transfers import in_order
 
 Progress = Callable[[str, int, int], None]  # receives the name of a step, the bytes that it has done, and its estimated total
@@ -149,6 +150,7 @@ def _outdated_marks(repository: Repository, kept: list[str]) -> list[str]:
     return [
         *(f"verified/{name}" for name in repository.marked("verified").difference(kept)),
         *(f"replaced/{name}" for name in repository.marked("replaced").difference(kept)),
+        *(f"drilled/{mark}" for mark in repository.entries("drilled") if mark.rpartition(".")[0] not in kept),
         *(f"pruned/{name}" for name in sorted(repository.marked("pruned"))[:-1]),
     ]
 
@@ -205,8 +207,9 @@ def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_prog
         for piece in _manifest_to_keep(repository, name, sizes).pieces():
             unused.pop(piece.sha256, None)
         on_progress()
-    by_path = {object_path(sha256): size for sha256, size in unused.items()}
-    return _Plan(Pruned(kept, removed, sum(unused.values())), by_path, "" if last_verified.isdisjoint(removed) else newest)
+    trimming = plan_trimming(repository, kept)  # Its manifests must be deleted before their objects.
+    by_path = trimming.outdated | {object_path(sha256): size for sha256, size in unused.items() if sha256 not in trimming.needed}
+    return _Plan(Pruned(kept, removed, sum(by_path.values())), by_path, "" if last_verified.isdisjoint(removed) else newest)
 
 
 def _last_copies(manifests: Iterator[Manifest]) -> Iterator[str]:

@@ -88,6 +88,8 @@ KINDS: Final = {
     "backup_overdue": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_verify_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),
     "backup_prune_failed": Kind("backups", _WARNING, AT_ONCE, "backup"),
+    "backup_drill_failed": Kind("backups", _WARNING, AT_ONCE, "workload"),
+    "backup_drill_overdue": Kind("backups", _WARNING, REPAIR_S, "workload"),
     "objective_missed": Kind(SLOW_CHECKS, _CRITICAL, AT_ONCE, "workload"),
     "table_errors": Kind(SLOW_CHECKS, _WARNING, AT_ONCE, "table"),
     "table_stalled": Kind(SLOW_CHECKS, _WARNING, REBOOT_S, "table"),

@@ -1,0 +1,101 @@
+"""The record of each database's restore drills at one location, and the pure functions that decide when the next one is due."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.fleet.managed.registry import managed_of
+
+if TYPE_CHECKING:
+    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.workloads import WorkloadSpec
+
+RETRY_MS: Final = 30_000  # after a drill that could not finish; doubles with each one
+_DOUBLINGS_MAX: Final = 7
+_ERROR_CHARS_MAX: Final = 500
+_ALL_ERRORS_CHARS_MAX: Final = 16_000  # a status must fit into a setting, also if every database fails
+
+
+class Drill(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How a drill of the named backup has ended. An `error` that is not `is_damage` says nothing about the backup."""
+
+    backup: str
+    wall_ms: int
+    error: str = ""
+    is_damage: bool = False
+    return_ms: int = 0  # from the first read of the store until the copy could have served
+    duration_ms: int = 0  # with the checks
+    last_commit_ms: int = 0  # in the copy, or 0 if there was none after its base backup
+
+    @property
+    def result(self) -> str:
+        """One of "passed", "failed" and "unfinished"."""
+        return "failed" if self.is_damage else "unfinished" if self.error else "passed"
+
+
+class DrillRecord(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`last` is the latest drill that has passed or failed. `unfinished` is the latest of the `attempts` after that one."""
+
+    last: Drill | None = None
+    unfinished: Drill | None = None
+    attempts: int = 0
+    due_ms: int = 0  # since when a scheduled drill is due, or 0
+    retry_ms: int = 0
+    backup_ms: int = 0  # when the backup began that last made a drill due
+
+    @property
+    def latest(self) -> Drill | None:
+        """The latest drill, however it has ended."""
+        return self.unfinished or self.last
+
+
+Drills = dict[str, DrillRecord]  # by database
+
+
+def drilled_databases(fleet: FleetTables) -> dict[str, WorkloadSpec]:
+    """Return the databases that must be restorable from their archives: those that have started once, and are not given up."""
+    kept = (row for row in fleet.workloads if not row.is_removed and (not row.is_stopped or fleet.has_volumes(row.name)))
+    specs = (fleet.spec_of(row) for row in kept if row.stable)
+    return {spec.name: spec for spec in specs if managed_of(spec).is_drilled}
+
+
+def needs_drill(record: DrillRecord | None, every_ms: int | None, now_ms: int) -> bool:
+    """Return whether a drill must follow a backup that begins at `now_ms`."""
+    if every_ms is None or record is None or record.last is None:
+        return every_ms is not None
+    age_ms = abs(now_ms - record.backup_ms)
+    # The margin keeps a backup that began a little early from postponing the drill by a whole period.
+    return bool(record.due_ms) or record.last.is_damage or age_ms >= 0.9 * every_ms
+
+
+def after_backup(drills: Drills, needed: Mapping[str, bool], began_ms: int, now_ms: int) -> Drills:
+    """Return the records after a backup. `needed` says for each of its databases whether it `needs_drill`."""
+    records = {name: drills.get(name, DrillRecord()) for name in needed}
+    return {
+        name: replace(requested(each, now_ms), backup_ms=began_ms) if needed[name] else replace(each, due_ms=0)
+        for name, each in records.items()
+    }
+
+
+def requested(record: DrillRecord, now_ms: int) -> DrillRecord:
+    """Return the record with a drill that is due at once."""
+    return replace(record, due_ms=record.due_ms or now_ms, retry_ms=0)
+
+
+def next_drill(drills: Drills) -> tuple[int, str] | None:
+    """Return the earliest time of the next drill, and its database."""
+    return min(((each.retry_ms, name) for name, each in drills.items() if each.due_ms), default=None)
+
+
+def after_drill(drills: Drills, database: str, drill: Drill, speed: float = 1.0) -> Drills:
+    """Return the records after a drill. `speed` divides the delay of a retry."""
+    drill = replace(drill, error=drill.error[: min(_ERROR_CHARS_MAX, _ALL_ERRORS_CHARS_MAX // (len(drills) + 1))])
+    record = drills.get(database, DrillRecord())
+    if drill.result != "unfinished":
+        return drills | {database: DrillRecord(drill, backup_ms=record.backup_ms)}
+    retry_ms = drill.wall_ms + round((RETRY_MS << min(record.attempts, _DOUBLINGS_MAX)) / speed)
+    return drills | {database: replace(record, unfinished=drill, attempts=record.attempts + 1, retry_ms=retry_ms)}
