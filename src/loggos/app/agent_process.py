@@ -60,6 +60,7 @@ from loggos.operations.databases.archive_api import ArchiveApi
 from loggos.operations.databases.drill_api import DrillApi
 from loggos.operations.databases.shrinking import release_sole_primaries
 from loggos.operations.databases.switchover_api import SwitchoverApi
+from loggos.operations.databases.upgrade_api import UpgradeApi
 from loggos.operations.databases.znodes import read_znode
 from loggos.operations.workloads.archive_rights import ArchiveRights
 from loggos.operations.workloads.bucket_launch import BucketStep
@@ -148,9 +149,11 @@ class AgentProcess(NodeChild):
         certificates = CertificateApi(agent, self._certificates)
         self._database_archives = ArchiveApi(agent, self.databases, self.code_store)
         databases = self._database_archives, self._rotations, SwitchoverApi(self._host), DrillApi(agent, self.code_store)
+        upgrades = UpgradeApi(agent, self._database_archives)
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         agent.env.spawner.spawn(keep_instances_informed(self._host), "Redis instances")
-        return [*history, *databases, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
+        others = [certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
+        return [*history, *databases, upgrades, *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""

@@ -14,6 +14,7 @@ from loggos.cli.db_restore import base_backup, delete_archive, restore
 from loggos.cli.db_rotate import rotate
 from loggos.cli.db_sessions import dump, import_dump, psql
 from loggos.cli.db_tunnel import tunnel
+from loggos.cli.db_upgrade import upgrade
 from loggos.cli.db_views import find_database, list_databases, slowest_statements, status_client
 from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.fleet import text
@@ -93,6 +94,7 @@ def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
 
 
 db_app.command()(rotate)
+db_app.command()(upgrade)
 db_app.command()(restore)
 db_app.command("base-backup")(base_backup)
 db_app.command("delete-archive")(delete_archive)

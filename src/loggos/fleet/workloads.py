@@ -160,6 +160,7 @@ class Postgres(Record, frozen=True):
     retention_days: int = 0
     restore_from: str = ""  # the database from whose archive it is created
     restore_ms: int = 0
+    is_upgraded: bool = False  # an agent has found `version` in its data, although an earlier revision named another
 
 
 class Redis(Record, frozen=True):

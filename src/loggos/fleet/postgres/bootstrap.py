@@ -50,23 +50,14 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
     archive = Archive(archive_bucket(instance.name))
     generation = generations.enter(archive.last_generation, is_copy=bool(instance.postgres.restore_from))
     instance = replace(instance, scope=str(generation.number))
-    label.write_text(instance.scope)
-    _sync(label, instance.volume)
+    write_label(instance, generation.number)
     staging = instance.volume / "staging"
     shutil.rmtree(staging, ignore_errors=True)
     if generation.holders != (instance.volume_id,):
         is_recovered = generation.number > 1 or instance.postgres.restore_from
         return replace(instance, added_modules=()) if is_recovered else instance
     instance = _fill(instance, generation, archive, staging)
-    set_passwords(instance, staging)
-    logger.warning("taking the first base backup of generation %d", generation.number)
-    with running(instance, staging, {}):  # So a generation that has accepted a commit can always be recovered.
-        reconcile(instance.server, instance.logins)  # recovered data has the logins of another time, or another database
-        # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
-        failures = create_extensions(instance.server, instance.postgres.extensions)
-        if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
-            raise DatabaseError(module_warnings(instance, required)[0])
-        archive.back_up(generation.number, instance.server.libpq("postgres"))
+    failures = first_backup(instance, archive, staging)
     if not zookeeper.retry(generations.hold, generation.number):
         raise DatabaseError("another replica has created the database meanwhile")
     staging.rename(instance.data)
@@ -74,6 +65,29 @@ def ensure_data(instance: Instance, zookeeper: KazooClient, publish: Callable[[s
     publish(WARNINGS_ZNODE, module_warnings(instance, failures))
     publish(STATUS_ZNODE, status_of(archive.backups()))
     return instance
+
+
+def first_backup(instance: Instance, archive: Archive, directory: Path) -> dict[str, str]:
+    """Make stopped data fit to begin the instance's generation, and return the failures of `create_extensions`."""
+    set_passwords(instance, directory)
+    logger.warning("taking the first base backup of generation %d", int(instance.scope))
+    with running(instance, directory, {}):  # So a generation that has accepted a commit can always be recovered.
+        reconcile(instance.server, instance.logins)  # recovered data has the logins of another time, or another database
+        # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
+        failures = create_extensions(instance.server, instance.postgres.extensions)
+        if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:
+            raise DatabaseError(module_warnings(instance, required)[0])
+        archive.back_up(int(instance.scope), instance.server.libpq("postgres"))
+    return failures
+
+
+def write_label(instance: Instance, generation: int) -> None:
+    """Record to which generation the volume's data belongs. Earlier renames in the volume become durable first."""
+    partial = instance.volume / "generation.partial"
+    partial.write_text(str(generation))
+    _sync(partial, instance.volume)
+    partial.replace(instance.volume / "generation")
+    _sync(instance.volume)
 
 
 def _fill(instance: Instance, generation: Generation, archive: Archive, directory: Path) -> Instance:
@@ -114,9 +128,14 @@ def _sync(*paths: Path) -> None:
         os.close(descriptor)
 
 
+def initdb(programs: Path, directory: Path, *options: str) -> None:
+    """Create data with the locale and the checksums of every database, as pg_upgrade demands. Raises DatabaseError."""
+    run([programs / "initdb", f"--username={SUPERUSER}", "--auth=reject", "--data-checksums", *_LOCALE, *options, directory])
+
+
 def initialize(instance: Instance, directory: Path) -> None:
     """Run initdb, and create the roles and the application's database. Raises DatabaseError."""
-    run([instance.bin / "initdb", f"--username={SUPERUSER}", "--auth=reject", "--data-checksums", *_LOCALE, directory])
+    initdb(instance.bin, directory)
     roles = f"CREATE ROLE {REPLICATOR} LOGIN REPLICATION;\nCREATE ROLE {OWNER} LOGIN;\n"
     roles += f"ALTER ROLE {OWNER} SET tcp_user_timeout = 0;\n"  # it would also end a client that pauses while it reads
     _run_offline(instance, directory, "postgres", f"{roles}CREATE DATABASE {DATABASE} OWNER {OWNER};\n")

@@ -34,7 +34,7 @@ from loggos.fleet.postgres.names import VERSION_ZNODE, WARNINGS_ZNODE, archive_b
 from loggos.fleet.postgres.postmaster import remove_stale_lock
 from loggos.fleet.postgres.probe import start_probe
 from loggos.fleet.postgres.programs import DatabaseError, run
-from loggos.fleet.postgres.rules import version_change_problem
+from loggos.fleet.postgres.upgrader import Upgrader
 from loggos.fleet.postgres.upkeep import Upkeep
 from loggos.fleet.postgres.uploader import Uploader
 from loggos.security.kazoo_tls import kazoo_options
@@ -57,14 +57,16 @@ def main() -> int:
     archive = Archive(archive_bucket(instance.name))
     Uploader(archive).start()
     with connected(profile) as zookeeper:
-        instance = _with_version(instance, zookeeper)
+        upgrader = Upgrader(instance, zookeeper, archive)
+        instance = _with_version(upgrader.settle(), zookeeper)
         instance = checked(_with_version(ensure_data(instance, zookeeper, publish), zookeeper))
         _publish(instance, zookeeper)
         wanted = partial(_read, zookeeper, f"{instance.namespace}/{WANTED_ZNODE}")
         BaseBackups(instance, archive, partial(publish, STATUS_ZNODE), lambda: int(wanted() or 0)).start()
         start_probe(instance, partial(_write, zookeeper))
         upkeep = Upkeep(instance, Extensions(instance, partial(publish, WARNINGS_ZNODE)))
-        return _supervise(instance, upkeep, _start_patroni(instance, profile))
+        upgrader.start(instance)
+        return _supervise(instance, upkeep, upgrader, _start_patroni(instance, profile))
 
 
 @contextmanager
@@ -97,11 +99,9 @@ def _discard_partial_clone(data: Path) -> None:
 
 
 def _with_version(instance: Instance, zookeeper: KazooClient) -> Instance:
-    """Choose the major version of the database's data, whatever else has been installed since."""
+    """Choose the major version of the database's data, whatever has been installed since, or the specification says."""
     own = instance.data / "PG_VERSION"
     present = int(own.read_bytes() if own.exists() else _read(zookeeper, f"{instance.namespace}/{VERSION_ZNODE}") or 0)
-    if problem := version_change_problem(present, instance.postgres.version):
-        raise DatabaseError(f"{instance.name}: {problem}")
     return replace(instance, version=present or instance.postgres.version)
 
 
@@ -131,11 +131,11 @@ def _start_patroni(instance: Instance, profile: Profile | None) -> subprocess.Po
     return subprocess.Popen([sys.executable, "-m", "patroni", PATRONI_FILE], env=variables)
 
 
-def _supervise(instance: Instance, upkeep: Upkeep, patroni: subprocess.Popen[bytes]) -> int:
+def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: subprocess.Popen[bytes]) -> int:
     keeper = Keeper(instance, patroni.pid)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        while patroni.poll() is None:
+        while patroni.poll() is None and not upgrader.wants_stop:
             time.sleep(CHECK_S)
             keeper.check()
             upkeep.check()
@@ -148,8 +148,10 @@ def _supervise(instance: Instance, upkeep: Upkeep, patroni: subprocess.Popen[byt
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         patroni.terminate()
         patroni.wait()
-        with suppress(DatabaseError):  # it still runs only if Patroni has crashed
-            run([instance.bin / "pg_ctl", "stop", "--mode=fast", "-D", instance.data])
+        with suppress(DatabaseError):  # it still runs only if Patroni has crashed or is paused
+            run([instance.bin / "pg_ctl", "stop", "--mode=fast", "--timeout=600", "-D", instance.data])
+    if upgrader.wants_stop:
+        upgrader.has_stopped()
     return patroni.returncode
 
 

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 VERSION_MIN: Final = 14
+UPGRADE_LEVEL: Final = 7  # launchers of earlier releases refuse data whose version is not the specification's
 REPLICAS_MAX: Final = 7  # each standby needs one of the primary's 10 WAL senders, and another while it is cloned
 # Patroni takes these only from ZooKeeper, because they must be the same on all instances. It ignores a value below the minimum.
 SHARED_MINIMUMS: Final = {
@@ -39,11 +40,9 @@ def setting_problem(name: str, value: str) -> str:
     return ""
 
 
-def version_change_problem(present: int, wanted: int) -> str:
-    """Return why data of the `present` major version cannot run under the `wanted` one, or "". 0 stands for any."""
+def version_change_problem(name: str, present: int, wanted: int) -> str:
+    """Return why a fleet file cannot name the `wanted` major version for data of the `present` one, or "". 0 stands for any."""
     if not present or wanted in (0, present):
         return ""
-    return (
-        f"its data needs PostgreSQL {present}, not {wanted}: add a second [postgres.NAME] with version = {wanted}, "
-        "stop the writers, copy the data with `loggos db dump` and `loggos db psql`, and then change uses"
-    )
+    upgrade = f"run `loggos db upgrade {name} --to {wanted}` first, or " * (wanted > present)
+    return f"its data needs PostgreSQL {present}, not {wanted}: {upgrade}write version = {present}"

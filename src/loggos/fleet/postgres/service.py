@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
 from loggos.fleet.postgres.role_rules import role_problem
-from loggos.fleet.postgres.rules import version_change_problem
+from loggos.fleet.postgres.rules import UPGRADE_LEVEL, version_change_problem
 
 if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
@@ -44,12 +44,14 @@ class _Postgres(Managed):
         yield "drill query", spec.drill_query
 
     def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
+        if spec.postgres and spec.postgres.is_upgraded:
+            return UPGRADE_LEVEL, "version"
         return (7, "drill_query") if spec.drill_query else (0, "")
 
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
-        if present.postgres is None or wanted.postgres is None:
+        if present.postgres is None or wanted.postgres is None or wanted.postgres.is_upgraded:
             return None
-        problem = version_change_problem(present.postgres.version, wanted.postgres.version)
+        problem = version_change_problem(wanted.name, present.postgres.version, wanted.postgres.version)
         return ("version", problem) if problem else None
 
     def warnings(self, spec: WorkloadSpec) -> Iterator[str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
@@ -103,24 +102,34 @@ class ArchiveApi:
         return routes | {"fleet.apply": route._replace(handler=partial(self._submit, route))}
 
     async def _submit(self, route: FleetRoute, call: Call, arguments: Submit) -> Submission:
+        specs = []
         for spec in arguments.specs:
-            if spec.postgres and spec.postgres.version and self._has_volumes(spec.name):
+            present = 0
+            if spec.postgres and spec.postgres.version:
                 require(self._agent.access, call, FleetRight.SUBMIT, spec.name)
-                with suppress(ApiError):  # an instance checks it too, but only after its predecessor has stopped
-                    present = await data_version(self._agent, spec.name)
-                    if problem := version_change_problem(present, spec.postgres.version):
-                        return Submission(refusals=(Refusal(spec.name, "version", problem),))
-        submission: Submission = await route.handler(call, arguments)
+                present = await data_version(self._agent, spec.name) if is_name(spec.name) else 0
+                if problem := version_change_problem(spec.name, present, spec.postgres.version):
+                    return Submission(refusals=(Refusal(spec.name, "version", problem),))
+            is_upgraded = bool(present) and self._has_named_another(spec.name, present)
+            specs.append(replace(spec, postgres=replace(spec.postgres, is_upgraded=is_upgraded)) if spec.postgres else spec)
+        submission: Submission = await route.handler(call, replace(arguments, specs=tuple(specs)))
         return submission
+
+    def _has_named_another(self, name: str, version: int) -> bool:
+        """Return whether a database's stable revision is from before an upgrade, or is marked as following one."""
+        workload = self._agent.machine.workloads.get(name)
+        stable = self._agent.machine.revisions.get((name, workload.stable)) if workload else None
+        postgres = stable.spec.postgres if stable else None
+        return postgres is not None and (postgres.is_upgraded or postgres.version not in (0, version))
 
     async def status(self, name: str) -> ArchiveStatus:
         """Return what a database has last published about its archive. Raises ApiError."""
-        data = await published(self._agent, self._spec(name).name, STATUS_ZNODE)
+        data = await published(self._agent, self.database(name).name, STATUS_ZNODE)
         return msgspec.json.decode(data or b"{}", type=ArchiveStatus)
 
     async def flush(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
         """Return once a recovery would have every commit that was acknowledged before the call. Raises ApiError."""
-        self._spec(name)
+        self.database(name)
         machine = self._agent.machine
         loop = self._agent.env.loop
         deadline_s = loop.time() + patience_s
@@ -148,7 +157,7 @@ class ArchiveApi:
             await asyncio.sleep(GAP_PAUSE_S if failure is _GapError else 1)
 
     async def _complete(self, name: str, patience_s: float = FAIL_OVER_S) -> None:
-        if self._agent.machine.workloads[self._spec(name).name].is_stopped:
+        if self._agent.machine.workloads[self.database(name).name].is_stopped:
             await self._check_stopped(name)
         else:
             await self.flush(name, patience_s)
@@ -186,7 +195,7 @@ class ArchiveApi:
         return await self._with_files(judge)
 
     async def _plan_restore(self, call: Call, asked: Restoring) -> RestorePlan:
-        source = self._spec(asked.name)
+        source = self.database(asked.name)
         assert source.postgres is not None
         short = asked.copy.removeprefix(f"{source.application}.")
         name = scoped(source.application, short)
@@ -209,7 +218,8 @@ class ArchiveApi:
                 raise InputError(f"the archive of {source.name} does not reach that time yet, for {error}") from None
             if not 0 < asked.time_ms < status.latest_ms or status.waiting_segments:
                 warning = f"the copy may lack what {source.name} committed after about {utc_text(status.latest_ms)}: {error}"
-        postgres = replace(source.postgres, restore_from=source.name, restore_ms=asked.time_ms)
+        # The copy gets the version of its base backup, which may be from before an upgrade.
+        postgres = replace(source.postgres, version=0, is_upgraded=False, restore_from=source.name, restore_ms=asked.time_ms)
         return RestorePlan(replace(source, name=name, postgres=postgres, count=max(source.count, 1)), warning)
 
     async def _delete(self, call: Call, named: Named) -> None:
@@ -227,7 +237,8 @@ class ArchiveApi:
         self._verified.pop(name, None)
         self._agent.access.record_administration(call.principal, "delete archive", call.client, database=name)
 
-    def _spec(self, name: str) -> WorkloadSpec:
+    def database(self, name: str) -> WorkloadSpec:
+        """Return a database's specification. Raises ApiError."""
         machine = self._agent.machine
         workload = machine.workloads.get(name)
         if workload is None or machine.spec_of(workload).postgres is None:
