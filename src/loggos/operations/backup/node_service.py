@@ -132,7 +132,9 @@ class BackupsNodeService(NodeService, BaseLogListener):
 
     # --- the replicated state ---------------------------------------------------------------------------------------------------
 
-    async def begin(self, location: str, after: str = "", client: str = "", attempt: int = 0, *, is_interim: bool = False) -> Begun:
+    async def begin(
+        self, location: str, after: str = "", client: str = "", attempt: int = 0, *, is_interim: bool = False
+    ) -> Begun:
         """Begin a backup to `location`: pause deletions in the cluster, and save a snapshot of its metadata on this node.
 
         Return the backup's name, which sorts after `after`, and the nodes to read from. Raises NotReadyError if the client should

@@ -1,7 +1,7 @@
 """The monitor's duty that keeps each schedule's store up to date. It runs on every node, beside the schedule's own steps.
 
-A node claims tasks in the `Progress` by compare-and-set, and renews that while they run. Any other node takes over a claim that has
-stopped changing. The claim only saves work, for two nodes would write the same files.
+A node claims tasks in the `Progress` by compare-and-set, and renews that while they run. Any other node takes over a claim that
+has stopped changing. The claim only saves work, for two nodes would write the same files.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ _TICK_S: Final = 3.0
 _TICK_S_MIN: Final = 0.5  # while a task runs, and at any speed of the monitor
 _TICKS_WITHOUT_DATABASES: Final = 10
 _CLAIM_S: Final = 30.0
+_CLAIM_S_MIN: Final = 10.0  # at any speed of the monitor
 _RETRY_S: Final = 10.0  # doubles with each failure
 _DOUBLINGS_MAX: Final = {Task.SHIP: 2, Task.INTERIM: 5}
 _SHIP_PATIENCE_S: Final = 300.0
@@ -129,7 +130,7 @@ class _Worker:
         unchanged_s = time.monotonic() - self._changed_s
         if progress.node != context.node:
             self.stop()
-            if progress.running and unchanged_s < context.scaled(_CLAIM_S):
+            if progress.running and unchanged_s < max(context.scaled(_CLAIM_S), _CLAIM_S_MIN):
                 return
         patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
         ended = {task: report for task, each in self.processes.items() if (report := each.report(patience_s[task]))}

@@ -9,11 +9,10 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
-from loggos.fleet.postgres.archive import SEGMENT_BYTES
+from loggos.fleet.postgres.archive import FORK, SEGMENT_BYTES, position
 
 _SEGMENTS_PER_LOG: Final = 256
 _KEY: Final = re.compile(r"wals/(?:[0-9A-F]{16}/([0-9A-F]{24})|([0-9A-F]{8}\.history))\.gz")
-_FORK: Final = re.compile(rb"(?m)^(\d+)\t([0-9A-F]+)/([0-9A-F]+)")
 _IDLE_BYTES: Final = 96  # a segment's header, and the list of running transactions that follows a switch. No commit fits
 _BASE_BACKUPS_TRIED: Final = 2  # by a recovery
 
@@ -30,19 +29,15 @@ def segments_in(keys: Collection[str]) -> list[str]:
     return sorted(found[1] for key in keys if (found := _KEY.fullmatch(key)) and found[1])
 
 
-def _position(segment: str) -> int:
-    return int(segment[8:16], 16) * _SEGMENTS_PER_LOG + int(segment[16:], 16)
-
-
 def covers(segment: str, lsn: int) -> bool:
     """Return whether the WAL up to `segment` has every commit of a primary whose position is `lsn`. 0 means unknown."""
-    return bool(segment) and 0 < lsn <= (_position(segment) + 1) * SEGMENT_BYTES + _IDLE_BYTES
+    return bool(segment) and 0 < lsn <= (position(segment) + 1) * SEGMENT_BYTES + _IDLE_BYTES
 
 
 def _forks(history: bytes) -> dict[int, int]:
     """Return the position at which each ancestor in a compressed history ends, or nothing if that is damaged."""
     with suppress(EOFError, gzip.BadGzipFile, zlib.error):
-        found = _FORK.findall(gzip.decompress(history))
+        found = FORK.findall(gzip.decompress(history))
         return {int(parent): int(log, 16) * _SEGMENTS_PER_LOG + int(at, 16) // SEGMENT_BYTES for parent, log, at in found}
     return {}
 
@@ -62,15 +57,15 @@ def replay_path(keys: Collection[str], first: str, read: Read) -> list[str]:
             ends = forks
             target = later
     path = []
-    position = min(_position(first), ends.get(timeline, _position(first)))
+    at = min(position(first), ends.get(timeline, position(first)))
     while True:
-        owner = min((each for each, end in ends.items() if position < end and each >= timeline), default=target)
-        segment = f"{owner:08X}{position // _SEGMENTS_PER_LOG:08X}{position % _SEGMENTS_PER_LOG:08X}"
+        owner = min((each for each, end in ends.items() if at < end and each >= timeline), default=target)
+        segment = f"{owner:08X}{at // _SEGMENTS_PER_LOG:08X}{at % _SEGMENTS_PER_LOG:08X}"
         if key_of(segment) not in keys:
             return path
         path += [*(f"{each + 1:08X}.history" for each in range(timeline, owner)), segment]
         timeline = owner
-        position += 1
+        at += 1
 
 
 def first_segments(keys: Collection[str], read: Read) -> list[str]:

@@ -174,7 +174,8 @@ def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> 
         cause += f". What a disaster would lose: {at_risk}"
     remedy = "fix the cause, and the store catches up by itself"
     if "another cluster" in cause:
-        remedy = f"remove the schedule from one cluster, and run `loggos backup schedule run {shlex.quote(location)} --full` on the other"
+        confirm = f"loggos backup schedule run {shlex.quote(location)} --full"
+        remedy = f"if that cluster still runs, stop it or remove its schedule. Then run `{confirm}` on the one that continues"
     yield problem("backup_behind", location, f"Commits or files do not reach `{location}`", cause, remedy, "/backups")
 
 
