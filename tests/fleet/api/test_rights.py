@@ -26,14 +26,14 @@ ROUTE_RIGHTS = {
     "user": "hello service.watch",
     "view": "app.list app.show app.changes certificate.list certificate.readiness db.archive volume.list"
     " fleet.list fleet.show fleet.revisions fleet.node secret.list history.current history.query plan.inputs"
-    " service.headroom db.upgrade_status objectives.standing db.statements",
+    " service.headroom db.upgrade_status objectives.standing db.rotation db.statements",
     "exec": "exec.target exec.open exec.read exec.write exec.close db.session",
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"
     " volume.copy volume.restore db.flush db.base_backup db.plan_restore db.delete_archive"
     " secret.change plan.keep certificate.retry fleet.restart app.revert app.stop image.targets plan.release"
     " db.upgrade db.revert_upgrade db.confirm_upgrade"
-    " volume.remove db.switchover measure.start measure.follow measure.stop",
+    " volume.remove db.switchover db.rotate measure.start measure.follow measure.stop",
 }
 ADMITTED = {
     "user": {"user", "view", "logs", "submit", "exec"},

@@ -96,11 +96,13 @@ class DatabaseView(msgspec.Struct, frozen=True):
     kind: str = "postgres"  # its table in a fleet file
     has_archive: bool = True
     upgrade: str = ""  # a sentence while a change of its major version runs, or awaits confirmation
+    is_rotating: bool = False  # its former credentials may still work
 
     @property
     def notices(self) -> tuple[str, ...]:
         """The sentences that an owner should read, apart from failures."""
-        return tuple(filter(None, (*self.waiting, *self.warnings, self.upgrade, self.unchecked)))
+        rotation = f"Its credentials are being rotated. `loggos db rotate {self.name}` shows the progress." * self.is_rotating
+        return tuple(filter(None, (*self.waiting, *self.warnings, self.upgrade, rotation, self.unchecked)))
 
     @property
     def primary(self) -> InstanceView | None:

@@ -62,7 +62,7 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
     yield "", "it becomes a Cluster of CloudNativePG: install that operator, and set the version, placement and backups there"
     yield "", f"it starts empty: before the other objects are applied, load the output of `loggos db dump {spec.name}` as app"
     for name, _ in spec.database_roles:
-        yield "roles", f"{name} has no password until you create the Secret {_secret_of(spec, name)} of type kubernetes.io/basic-auth"
+        yield "roles", f"{name} has no password until you create the basic-auth Secret {_secret_of(spec, name)} for it"
 
 
 def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:

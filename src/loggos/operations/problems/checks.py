@@ -108,7 +108,8 @@ class ProblemChecks:
         if not managed.is_database:
             return None
         view = managed.status_part().view(self._fleet, self._node.machine.tree, workload, self._clock.wall_ms())
-        return replace(view, has_archive=bool(managed.archive(workload.name)))
+        is_rotating = bool(self._fleet.rotation_of(workload.name).stage)
+        return replace(view, has_archive=bool(managed.archive(workload.name)), is_rotating=is_rotating)
 
     def own_report(self) -> NodeReport:
         """Return what only this node knows."""
