@@ -10,6 +10,8 @@ from loggos.fleet.postgres.programs import installed_versions
 from tests.waiting import wait_for
 
 needs_postgres = pytest.mark.skipif(not installed_versions(), reason="PostgreSQL is not installed")
+OLD, NEW, *_ = *sorted(installed_versions()), 0, 0
+needs_two_versions = pytest.mark.skipif(not NEW, reason="a second major version of PostgreSQL is not installed")
 
 SHOP = """
 [application]

@@ -223,7 +223,7 @@ def test_a_misspelled_database_does_not_take_the_place_of_the_real_one(world):
 
 
 def test_another_major_version_and_scaling_are_refused(world):
-    assert "loggos db dump" in world.propose(Deploy((*shop(), simulated("version = 16")))).reason
+    assert "loggos db upgrade" in world.propose(Deploy((*shop(), simulated("version = 16")))).reason
     assert "fleet file" in world.propose(Scale("shop.db", 3)).reason
 
 

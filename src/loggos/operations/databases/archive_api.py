@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from loggos.base.errors import InputError, LoggosError
+from loggos.base.errors import InputError, LoggosError, NotReadyError
 from loggos.fleet.api.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.postgres.archive import Contents, reaches
@@ -107,13 +107,19 @@ class ArchiveApi:
             present = 0
             if spec.postgres and spec.postgres.version:
                 require(self._agent.access, call, FleetRight.SUBMIT, spec.name)
-                present = await data_version(self._agent, spec.name) if is_name(spec.name) else 0
+                present = await self._data_version(spec.name)
                 if problem := version_change_problem(spec.name, present, spec.postgres.version):
                     return Submission(refusals=(Refusal(spec.name, "version", problem),))
             is_upgraded = bool(present) and self._has_named_another(spec.name, present)
             specs.append(replace(spec, postgres=replace(spec.postgres, is_upgraded=is_upgraded)) if spec.postgres else spec)
         submission: Submission = await route.handler(call, replace(arguments, specs=tuple(specs)))
         return submission
+
+    async def _data_version(self, name: str) -> int:
+        try:
+            return await data_version(self._agent, name) if is_name(name) else 0
+        except ApiError as error:  # No instance checks the version, so the client must try again.
+            raise NotReadyError(f"the major version of {name} is unknown: {error}") from None
 
     def _has_named_another(self, name: str, version: int) -> bool:
         """Return whether a database's stable revision is from before an upgrade, or is marked as following one."""
