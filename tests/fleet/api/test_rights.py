@@ -27,7 +27,7 @@ ROUTE_RIGHTS = {
     "view": "app.list app.show app.changes certificate.list certificate.readiness db.archive volume.list"
     " fleet.list fleet.show fleet.revisions fleet.node secret.list history.current history.query plan.inputs"
     " service.headroom db.upgrade_status objectives.standing db.rotation db.statements",
-    "exec": "exec.target exec.open exec.read exec.write exec.close db.session",
+    "exec": "exec.target exec.open exec.read exec.write exec.close db.drill db.session",
     "logs": "fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"
     " volume.copy volume.restore db.flush db.base_backup db.plan_restore db.delete_archive"

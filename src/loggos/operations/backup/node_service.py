@@ -103,7 +103,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
     def problems(self) -> list[Problem]:
         now_ms = self._context.env.clock.wall_ms()
         found = self.destinations()
-        return [*backup_problems(found, now_ms), *drill_problems(found, now_ms), *offsite_problems(self._replica.registry, now_ms)]
+        offsite = offsite_problems(self._replica.registry, now_ms)
+        return [*backup_problems(found, now_ms), *drill_problems(found, now_ms), *offsite]
 
     async def stop(self) -> None:
         """Stop the background task that ends the backups whose clients have stopped renewing them."""
