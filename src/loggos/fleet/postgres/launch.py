@@ -17,6 +17,7 @@ from loggos.fleet.commands import SeedDatabase
 from loggos.fleet.managed.rotation import ENFORCE, ENFORCE_S
 from loggos.fleet.postgres import names
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
+from loggos.fleet.postgres.sessions import complete_session
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import LOOPBACK
 from loggos.fleet.table_rows import VolumeState
@@ -50,12 +51,13 @@ class DatabaseStep:
             return await self._with_instance(task, spec, launch)
         machine = self._agent.machine
         used = (machine.spec_of(row) for row in map(machine.workloads.get, spec.uses) if row)
-        databases = {each.name: each.postgres for each in used if each.postgres}
+        databases = {each.name: each for each in used if each.postgres}
         for name in databases:
             launch = await self._with_url(name, spec, launch, is_only=len(databases) == 1)
-        if spec.session is not None and spec.session.workload in databases:
-            name = spec.session.workload
-            launch = _with_clients(launch, await self._data_version(name) or databases[name].version)
+        if spec.session is not None and (database := databases.get(spec.session.workload)) and database.postgres:
+            launch = _with_clients(launch, await self._data_version(database.name) or database.postgres.version)
+            passwords = (await self.logins(database.name)).internal
+            launch = complete_session(launch, spec.session, database, passwords[names.SUPERUSER])
         return launch
 
     async def _data_version(self, name: str) -> int:

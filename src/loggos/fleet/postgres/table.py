@@ -34,7 +34,8 @@ _DEFAULTS: Final = {"memory": "512MiB", "start_timeout": "12h", "stop_timeout": 
 def expand(name: str, section: Section) -> WorkloadSpec:
     """Return the specification of the database with this full name."""
     section.check_keys(POSTGRES_KEYS)
-    spec = read_shared(name, Kind.SERVICE, dataclasses.replace(section, values={**_DEFAULTS, **section.values}, defaults=None))
+    shared = {key: value for key, value in section.values.items() if key != "roles"}  # a service's `roles` are the cluster's
+    spec = read_shared(name, Kind.SERVICE, dataclasses.replace(section, values={**_DEFAULTS, **shared}, defaults=None))
     size_mib = section.get("size", parse_disk, 4_096)
     for key, mib, least in ("memory", spec.resources.memory_mib, MEMORY_MIB_MIN), ("size", size_mib, SIZE_MIB_MIN):
         if mib < least:
