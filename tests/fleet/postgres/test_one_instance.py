@@ -62,7 +62,7 @@ def test_the_parts_of_the_url_suffice_to_connect(fleet):
 
 def test_another_version_is_refused_although_the_file_named_none(fleet, folder):
     done = apply(fleet, folder, FIRST + "version = 98", check=False)
-    assert done.returncode == 2 and "loggos db dump" in done.stderr
+    assert done.returncode == 2 and "loggos db upgrade" in " ".join(done.stderr.split())
 
 
 def test_nothing_is_admitted_without_its_password(fleet):
