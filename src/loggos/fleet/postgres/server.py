@@ -37,7 +37,8 @@ class Server:
             "PGSSLROOTCERT": self.authority,
             "PGSSLCERT": f"{self.authority}.none",  # libpq fails if it may not look into the home directory
             "PGCLIENTENCODING": "UTF8",
-            "PGOPTIONS": "-c search_path=pg_catalog -c statement_timeout=0",  # so that it runs no function of the owner
+            # The owner can set these for the database. With this path, the superuser runs no function of the owner.
+            "PGOPTIONS": "-c search_path=pg_catalog -c statement_timeout=0 -c role=none -c local_preload_libraries=",
         }
 
     def sql(self, text: str, timeout_s: float = 10, database: str = DATABASE) -> str:
