@@ -89,7 +89,7 @@ def running_site(scratch, nodes):
         tasks = folder / "notes/tasks.py"
         gated = f"while not os.path.exists({str(site.job_gate)!r}): time.sleep(0.1)"
         tasks.write_text("import os\n" + tasks.read_text().replace("time.sleep(settings.SUMMARY_SECONDS)", gated))
-        variables = {"REDIS_PASSWORD": "p@ss/word", "SECRET_KEY": "only-for-this-test", "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
+        variables = {"SECRET_KEY": "only-for-this-test", "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
         site.append(".env", "\n".join(f'{name}="{value}"' for name, value in variables.items()))
         fleet.cli("secret", "import", ".env", "--app", "notes", cwd=folder)
         site.apply()

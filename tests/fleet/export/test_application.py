@@ -35,8 +35,11 @@ def variables_of(body):
     return {each["name"]: each.get("value") or each["valueFrom"] for each in body["template"]["spec"]["containers"][0]["env"]}
 
 
-def test_volumes_become_claims_and_a_database_a_cluster():
-    objects = objects_of(NOTES)
+def test_volumes_become_claims_and_a_database_a_cluster(tmp_path):
+    used = 'uses = ["db", "redis"]\nenv = { REDIS_URL = "redis://:${REDIS_PASSWORD}@${REDIS_ADDRESS}" }'
+    services = f'[service.redis]\ncommand = "a"\nvolumes = ["data"]\n[service.web]\ncommand = "b"\n{used}'
+    (tmp_path / "fleet.toml").write_text(f'[application]\nname = "notes"\n[postgres.db]\n{services}')
+    objects = objects_of(tmp_path)
     redis = objects["StatefulSet/notes-redis"]
     (claim,) = redis["volumeClaimTemplates"]
     mount = {"name": claim["metadata"]["name"], "mountPath": variables_of(redis)["LOGGOS_VOLUME_DATA"]}
@@ -47,7 +50,7 @@ def test_volumes_become_claims_and_a_database_a_cluster():
     assert web["REDIS_ADDRESS"] == f"notes-redis:{objects['Service/notes-redis']['ports'][0]['port']}"
     assert web["DATABASE_URL"] == {"secretKeyRef": {"name": "notes-db-app", "key": "uri"}}
     assert web["DB_PASSWORD"] == {"secretKeyRef": {"name": "notes-db-app", "key": "password"}}
-    cluster = yaml.safe_load(export(read_fleet_file(NOTES), Path("out")).files[DATABASES_NAME])
+    cluster = yaml.safe_load(export(read_fleet_file(tmp_path), Path("out")).files[DATABASES_NAME])
     assert (cluster["kind"], cluster["metadata"]["name"]) == ("Cluster", "notes-db") and "StatefulSet/notes-db" not in objects
 
 

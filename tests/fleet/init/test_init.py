@@ -138,3 +138,27 @@ def test_code_that_reads_a_database_url_gets_postgres(tmp_path, driver, is_propo
     assert ("db" in file.get("postgres", ())) == (file["defaults"].get("uses") == ["db"]) == is_proposed
     assert any("DATABASE_URL" in step for step in draft.steps) != is_proposed
     assert any("precedence" in warning for warning in draft.warnings) == is_proposed
+
+
+@pytest.mark.parametrize(
+    ("files", "is_proposed", "is_warned"),
+    [
+        ({"a.py": "os.environ['REDIS_URL']"}, True, False),
+        ({"app.json": '{"addons": ["heroku-redis:mini"]}'}, True, False),
+        ({"requirements.txt": "celery[redis]~=5.7"}, True, True),
+        ({"compose.yaml": "services:\n  cache:\n    image: 'valkey/valkey:8'"}, True, True),
+        ({"compose.yaml": "services:\n  a:\n    image: redis-commander", "requirements.txt": "requests"}, False, False),
+    ],
+)
+def test_a_project_that_needs_redis_gets_one(tmp_path, files, is_proposed, is_warned):
+    file, draft = drafted(tmp_path, {"Procfile": "web: gunicorn a", **files})
+    assert ("redis" in file) == (file["defaults"].get("uses") == ["redis"]) == is_proposed
+    assert ("$REDIS_URL" in str(draft.warnings), draft.steps) == (is_warned, [])
+
+
+@pytest.mark.parametrize("has_rabbitmq", [False, True])
+def test_celery_queues_in_that_redis_unless_it_has_another_broker(tmp_path, has_rabbitmq):
+    files = {"a.py": "os.environ['CELERY_BROKER_URL'], os.environ['DATABASE_URL']", "requirements.txt": "redis"}
+    file, draft = drafted(tmp_path, files | {"Procfile": "web: a", "compose.yml": " image: rabbitmq" * has_rabbitmq})
+    assert file["defaults"]["uses"] == ["db", "redis"]
+    assert ("CELERY_BROKER_URL" in str(draft.steps)) == has_rabbitmq != ("CELERY_BROKER_URL" in file["defaults"]["env"])

@@ -68,6 +68,8 @@ def service_effect(replicas: Replicas, *, has_quorum: bool, is_removal: bool) ->
     spec = replicas.spec
     if managed_of(spec).is_synchronous and replicas.serving:
         fate, why = _database_fate(replicas, has_quorum=has_quorum)
+    elif managed_of(spec).needs_majority and replicas.serving and replicas.serving < replicas.wanted:
+        fate, why = _majority_fate(replicas)
     else:
         fate, why = _service_fate(replicas, has_quorum=has_quorum, is_removal=is_removal)
     return Effect("database" if is_database(spec) else "service", spec.name, fate, why, replicas.serving)
@@ -130,6 +132,16 @@ def _database_fate(replicas: Replicas, *, has_quorum: bool) -> tuple[Fate, str]:
     return "pauses", "if it loses the primary, a standby takes over after about 20 s"
 
 
+def _majority_fate(replicas: Replicas) -> tuple[Fate, str]:
+    """Such a service elects its primary without the cluster's quorum. A replica that has never found a node has no vote."""
+    voters = len(replicas.running) + replicas.waiting
+    if 2 * replicas.serving <= voters:
+        return "stops", f"{replicas.serving} of {voters} instances would run, and its primary needs a majority"
+    if replicas.keeps_primary:
+        return "degraded", f"{replicas.serving} of {replicas.wanted} instances would run"
+    return "pauses", "if it loses the primary, a standby takes over after about 10 s"
+
+
 def with_dependencies(effects: Mapping[str, Effect], specs: Mapping[str, WorkloadSpec]) -> list[Effect]:
     """Return the effects, where no service fares better than what it uses, or than the proxy that routes to it."""
     found = dict(effects)
@@ -153,6 +165,8 @@ def lost_volumes(tables: Tables, services: Mapping[str, Replicas], absent: Colle
         own = [each for each in created if each.workload == name]
         gone = [each for each in own if each.node in absent]
         replicas = services.get(name)
+        if replicas is not None and managed_of(replicas.spec).needs_majority and len(gone) < len(own):
+            continue  # as in any fail-over, it loses at most the last seconds of writes
         if replicas is None or not managed_of(replicas.spec).is_synchronous:
             yield from (Loss("volume", f"the volume {each.label} on node {each.node}", name) for each in gone)
         elif len(gone) == len(own):

@@ -23,6 +23,10 @@ from loggos.fleet.workloads import RELEASE
 IMAGE_ARCHIVE: Final = "image.tar"
 _PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
 _OTHER_DRIVERS: Final = ("mysqlclient", "pymysql", "mysql-connector-python", "aiomysql", "mariadb", "pymongo", "oracledb")
+_REDIS_CLIENTS: Final = (
+    "redis", "valkey", "celery[redis]", "dramatiq[redis]", "rq", "django-rq", "django-redis", "channels-redis", "arq",
+)  # fmt: skip
+_COMPOSE_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _SOCKETS_IN_MEMORY: Final = r"\b(SocketIO|Sock|socketio\.(Async)?Server|WebSocketRoute)\(|^ *@\w+\.websocket\(|InMemoryChannel"
 _SCHEDULER_NAME: Final = re.compile(r"(?<!heart)beat|clock|scheduler|cron")
 _SCHEDULER_COMMAND: Final = re.compile(r"\bcelery\b.* (beat|--beat|-B)\b|\brqscheduler\b")
@@ -52,13 +56,15 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     heroku.add_operations(draft, project, manifest)
     frameworks.add_settings(draft, project)
     _add_database(draft, project)
+    _add_redis(draft, project)
     _add_dyno(draft, project)
     heroku.warn_of_the_rest(draft, project, manifest)
     if project.has(".env"):
         command = f"loggos secret import {shlex.quote(str(folder / '.env'))} --app {name}"
         draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
-        if draft.get("defaults", "uses") and "DATABASE_URL" in project.text(".env"):
-            draft.warnings.append("The DATABASE_URL in .env would take precedence over the fleet's database: do not import it.")
+        for kind, variable in ("postgres.", "DATABASE_URL"), ("redis.", "REDIS_URL"):
+            if any(table.startswith(kind) for table in draft.tables) and variable in project.text(".env"):
+                draft.warnings.append(f"The {variable} in .env would take precedence over the fleet's own: do not import it.")
     try:
         parse_fleet_file(draft.render(), Path(FILE_NAME))
     except InputError as error:
@@ -69,6 +75,24 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
 def _add_database(draft: Draft, project: Project) -> None:
     if not any(map(project.requires, _OTHER_DRIVERS)):
         draft.propose_database()
+
+
+def _add_redis(draft: Draft, project: Project) -> None:
+    """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
+    images = " ".join(re.findall(r"(?m)^\s*image: *(\S+)", "\n".join(map(project.text, _COMPOSE_FILES))))
+    is_read = bool(draft.withdraw_secret("REDIS_URL"))
+    is_needed = is_read or any(map(project.requires, _REDIS_CLIENTS)) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
+    if not is_needed or draft.get("defaults.env", "REDIS_URL"):
+        return
+    name = "redis-server" if "service.redis" in draft.tables else "redis"
+    draft.use(name, "REDIS_URL")
+    draft.put(f"redis.{name}", "replicas", 1, "with 3, Redis outlasts the loss of a node")
+    other = f"To keep another, remove it, also from `uses`, and run `loggos secret set REDIS_URL --app {draft.name}`"
+    draft.guesses.append(f"[redis.{name}] provides $REDIS_URL. It needs Redis or Valkey on the nodes. {other}.")
+    if "rabbitmq" not in images and draft.withdraw_secret("CELERY_BROKER_URL"):
+        draft.add_variable("CELERY_BROKER_URL", "${REDIS_URL}", "Celery's queue is in that Redis")
+    elif not is_read:
+        draft.warnings.append("The project uses Redis, but its code does not seem to read $REDIS_URL: make it connect there.")
 
 
 def _add_extras(draft: Draft, project: Project) -> None:

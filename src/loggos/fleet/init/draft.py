@@ -42,13 +42,25 @@ class Draft:
         if name not in self.tables.get("defaults.env", ()) and not any(step.startswith(command) for step in self.steps):
             self.steps.append(command + " --generate" * is_generated)
 
+    def withdraw_secret(self, name: str) -> str:
+        """Stop asking the user to set a secret, and return the command that did, or ""."""
+        command = f"loggos secret set {name} --app {self.name}"
+        if command not in self.steps:
+            return ""
+        self.steps.remove(command)
+        return command
+
+    def use(self, name: str, variable: str) -> None:
+        """Let all workloads use a database, which sets the variable."""
+        used, comment = self.tables["defaults"].get("uses", ([], ""))
+        assert isinstance(used, list)
+        self.put("defaults", "uses", [*used, name], f"{comment} and ${variable}" if used else f"sets ${variable}")
+
     def propose_database(self) -> None:
         """Provide $DATABASE_URL by a database of the fleet, if the user would otherwise have to set it."""
-        command = f"loggos secret set DATABASE_URL --app {self.name}"
-        if command in self.steps:
-            self.steps.remove(command)
+        if command := self.withdraw_secret("DATABASE_URL"):
             name = "postgres" if "service.db" in self.tables else "db"
-            self.put("defaults", "uses", [name], "sets $DATABASE_URL")
+            self.use(name, "DATABASE_URL")
             self.put(f"postgres.{name}", "replicas", 1, "with 3, the database outlasts the loss of a node")
             other = f"To keep another database, remove it and `uses`, and run `{command}`"
             self.guesses.append(f"[postgres.{name}] provides $DATABASE_URL. It needs PostgreSQL on the nodes. {other}.")

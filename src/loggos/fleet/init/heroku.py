@@ -115,7 +115,7 @@ def add_variables(draft: Draft, manifest: AppJson) -> None:
         plan = str(addon.get("plan") if isinstance(addon, dict) else addon)
         advice = "is not provided: run it yourself, and set its address as a secret"
         if any(word in plan for word in _ADDON_VARIABLES):
-            advice = "is not copied: Loggos's docs/guides/databases.md shows how to bring a dump in, and how to run Redis"
+            advice = "is not copied: Loggos's docs/guides/databases.md shows how to bring data in"
         draft.warnings.append(f"The add-on {plan} {advice}.")
         for word, name in _ADDON_VARIABLES.items():
             if word in plan:

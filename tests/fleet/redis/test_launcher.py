@@ -1,0 +1,194 @@
+"""The launcher with the real Redis and Valkey, as plain processes."""
+
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+from loggos.fleet.redis.connection import RedisError
+from loggos.fleet.redis.names import SNAPSHOT
+from tests.fleet.redis.group import HOST, REDIS, SERVERS, needs_redis, running_group
+from tests.reserved_ports import free_ports
+from tests.waiting import wait_for
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(params=SERVERS)
+def program(request):
+    return request.param
+
+
+def test_the_application_can_do_its_work_but_not_administer(tmp_path, program):
+    with running_group(tmp_path, program, is_secured=True) as group:
+        group.start(0)
+        group.put("a")
+        for command in "CLIENT SETNAME w", "CLIENT LIST", "INFO", "PUBLISH c 1", "EVAL return(1) 0", "SELECT 1", "FLUSHDB":
+            group.call(0, *command.split())
+        for command in "CONFIG GET masterauth", "REPLICAOF NO ONE", "MODULE LIST", "DEBUG JMAP", "ACL LIST", "SHUTDOWN", "SYNC":
+            with pytest.raises(RedisError, match="NOPERM|not allowed"):
+                group.call(0, *command.split())
+        with pytest.raises(OSError, match="does not answer"):
+            group.switch_over(0, "first")
+        assert "standby" in group.switch_over(0)
+
+        group.deliver(logins={"app-0": "first", "app-1": "second"})
+        wait_for(lambda: group.report(0).users == ("app-0", "app-1"))
+        assert {group.call(0, "PING", login=each) for each in [("app-0", "first"), ("app-1", "second"), ("first",)]} == {"PONG"}
+        group.deliver(logins={"app-1": "second"})
+        wait_for(lambda: group.report(0).users == ("app-1",))
+        for login in ("app-0", "first"), ("first",):
+            with pytest.raises(RedisError, match="WRONGPASS"):
+                group.call(0, "PING", login=login)
+
+
+def test_the_data_outlasts_a_torn_tail_and_returns_from_a_snapshot(tmp_path, program):
+    with running_group(tmp_path, program) as group:
+        group.start(0)
+        group.put("early")
+        group.snapshot(0)
+        group.put("late")
+        for tail in b"*3\r\n$3\r\nSET\r\n$1", b"*3\r\n$3\r\nSE" + bytes(5_000):
+            group.kill(0)
+            with max(group.volume(0).rglob("*.incr.aof")).open("ab") as file:
+                file.write(tail)
+            group.start(0)
+            assert group.keys() == {"early", "late"}
+        group.stop(0)
+        copy = group.volume(0) / SNAPSHOT
+        group.forget(0)
+        shutil.copytree(copy, tmp_path / "volume-2" / SNAPSHOT)
+        group.start(0)
+        group.put("restored")
+        group.kill(0)
+        group.start(0)
+        assert group.keys() == {"early", "restored"}
+
+
+@needs_redis
+@pytest.mark.parametrize("appendonly", ["yes", "no"])
+def test_the_volume_of_a_plain_redis_is_taken_over(tmp_path, appendonly):
+    (folder := tmp_path / "volume-1").mkdir()
+    port = str(*free_ports(1))
+    with subprocess.Popen([REDIS, "--bind", HOST, "--port", port, "--dir", folder, "--appendonly", appendonly]) as plain:
+        wait_for(lambda: b"OK" in subprocess.run(["redis-cli", "-p", port, "set", "old", "1"], capture_output=True).stdout)
+        plain.terminate()
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.settled()
+        assert group.keys() == {"old"}
+
+
+@needs_redis
+def test_a_full_memory_is_reported_and_a_bad_setting_ends_the_launcher(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0)
+        group.call(group.primary(), "SETRANGE", "large", 33 << 20, "x")
+        wait_for(lambda: "OOM" in group.report(0).write_failure)
+        assert group.passes(0, "primary")  # so that workers can empty it
+        group.call(0, "DEL", "large")
+        wait_for(lambda: not group.report(0).write_failure)
+        group.stop(0)
+        group.deliver(settings=(("no-such-setting", "1"),))
+        group.start(0)
+        assert group.processes[0].wait() == 1
+
+
+def test_planned_changes_lose_no_write(tmp_path, program):
+    with running_group(tmp_path, program, is_secured=True) as group:
+        group.start(0)
+        with group.writing():
+            group.start(1, 2)
+            assert group.switch_over(group.settled()) == ""
+            primary = group.settled()
+            assert primary != 0
+            for replica in sorted(range(3), key=primary.__eq__):
+                group.stop(replica)
+                group.start(replica)
+                group.settled()
+            group.stop(0, 1, 2)
+            group.start(0, 1, 2)
+            if group.settled() == 0:
+                group.switch_over(0)
+            for replica in sorted((1, 2), key=group.settled().__eq__):
+                group.stop(replica)
+                group.forget(replica)
+                group.settled()
+
+
+def test_a_failed_primary_is_replaced_and_an_empty_one_wipes_nothing(tmp_path, program):
+    with running_group(tmp_path, program, is_secured=True) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        frozen = group.primary()
+        group.signal(frozen, signal.SIGSTOP)
+        group.primary(*({0, 1, 2} - {frozen}))
+        group.signal(frozen, signal.SIGCONT)
+        wait_for(lambda: group.report(frozen).is_standby)
+        group.put("b")
+
+        group.kill(emptied := group.primary())
+        shutil.rmtree(group.volume(emptied))
+        group.volume(emptied).mkdir()
+        group.start(emptied, keeps_ports=True)
+        assert group.settled() != emptied
+        assert group.keys() == {"a", "b"}
+        assert "+promoted-slave" in "".join(log.read_text() for log in tmp_path.glob("*.log"))
+
+        group.kill(*({0, 1, 2} - {alone := group.primary()}))
+        wait_for(lambda: not group.passes(alone, "primary"))
+        wait_for(lambda: _is_rejected(group, alone))
+
+
+def _is_rejected(group, replica):
+    try:
+        group.call(replica, "SET", "unsafe", "1")
+    except RedisError as error:
+        return "NOREPLICAS" in str(error)
+    except OSError:
+        return False
+    return False
+
+
+@needs_redis
+def test_after_all_have_failed_the_newest_data_wins(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        group.stop(0)
+        group.put("b")
+        group.kill(1, 2)
+        group.start(0, 2)  # replica 1 stays away
+        group.put("c")
+        assert group.keys() == {"a", "b", "c"}
+
+        group.kill(0, 2)
+        group.forget(0)
+        group.start(0, 1)  # one is empty, and the other is behind
+        wait_for(lambda: all((report := group.report(each)) and "shop.redis/2" in report.obstacle for each in (0, 1)))
+        group.forget(2)
+        group.start(2)
+        group.settled()
+        assert group.keys() == {"a", "b"}
+
+
+@needs_redis
+def test_volumes_from_before_a_time_with_one_replica_cannot_outvote_it(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        group.kill(0, 1, 2)
+        left_over = group.forget(1, 2)
+        group.start(0)
+        group.put("alone")
+        group.kill(0)
+        group.members |= left_over
+        group.deliver(revision_ms=2, grown_ms=2)
+        group.start(1, 2)
+        wait_for(
+            lambda: all((report := group.report(each)) and report.is_witness is False and report.obstacle for each in (1, 2))
+        )
+        group.start(0)
+        group.settled()
+        assert group.keys() == {"a", "alone"}
