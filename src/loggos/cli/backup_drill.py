@@ -138,8 +138,7 @@ def read_protections(api: AdminClient) -> list[Protection]:
 
 def protection_keys(rows: Sequence[Protection]) -> list[dict[str, Any]]:
     """Return the JSON of `rows`."""
-    drills = lambda row: {"drill": row.drill and _keys(row.drill), "unfinished": row.unfinished and _keys(row.unfinished)}
-    return [row._asdict() | drills(row) for row in rows]
+    return [{key: _keys(value) if isinstance(value, Drill) else value for key, value in row._asdict().items()} for row in rows]
 
 
 def print_protections(rows: Sequence[Protection]) -> None:

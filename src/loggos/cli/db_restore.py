@@ -30,7 +30,8 @@ from loggos.fleet.postgres.archive_status import FLUSH_S, utc_text
 from loggos.fleet.workloads import WorkloadSpec
 from loggos.operations.workloads.logs import read_logs
 
-_PROGRESS: Final = re.compile(rb"WARNING: (?:([\w ]+): (\d+) of (\d+) MiB|(taking the first base backup))")  # the launcher's lines
+# The lines in which a recovery logs its progress.
+_PROGRESS: Final = re.compile(rb"WARNING: (?:([\w ]+): (\d+) of (\d+) MiB|(taking the first base backup))")
 _Database = Annotated[str, Argument(metavar="NAME", help="A database, such as shop.db")]
 
 

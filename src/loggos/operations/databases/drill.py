@@ -197,7 +197,7 @@ class _Task:
         self._fleet = fleet
         self._spec = spec
         self._progress = progress
-        self._session = {"name": f"{spec.name[: NAME_CHARS_MAX - 6]}-drill", "id": os.urandom(4).hex()}
+        self._session: dict[str, Any] = {"name": f"{spec.name[: NAME_CHARS_MAX - 6]}-drill", "id": os.urandom(4).hex()}
         self._written_bytes = 0
         self._offsets = [0, 0]
         self._output = b""  # the beginning of a line
@@ -205,7 +205,7 @@ class _Task:
         self._latest = Message("preparing")
         self._waiting = ""  # why no node has taken it
 
-    def _call(self, route: str, **arguments: object) -> Any:
+    def _call(self, route: str, **arguments: Any) -> Any:
         return self._fleet.call(route, retry_s=RETRY_S, **self._session, **arguments)
 
     def open(self) -> str:

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from functools import lru_cache
 from itertools import groupby, islice
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from loggos.base.errors import InternalError
 from loggos.base.state_machine import TableStateMachine
@@ -18,7 +18,10 @@ from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.verify_and_prune import Progress, no_progress
 from loggos.streams.topics.changes import STAGING_PREFIX
 
-Machine = TypeVar("Machine", bound=TableStateMachine)
+if TYPE_CHECKING:
+    from loggos.coordination.state_machine import CoordinationStateMachine
+
+Machine = TypeVar("Machine", bound="TableStateMachine | CoordinationStateMachine")
 PIECES_CACHED: Final = 6  # of 4 MiB each; small files share pieces
 
 
