@@ -8,8 +8,8 @@ ALLOWED_HOSTS = os.environ["ALLOWED_HOSTS"].split(",")
 DATABASES = {"default": dj_database_url.parse(os.environ["DATABASE_URL"], conn_max_age=600, conn_health_checks=True)}
 CELERY_BROKER_URL = os.environ["REDIS_URL"]
 SUMMARY_SECONDS = float(os.environ.get("SUMMARY_SECONDS", "30"))
-# A job stays in Redis until it has finished. If its worker's machine is lost, another worker takes it after the visibility timeout,
-# which must be longer than any job. So a job may run twice.
+# A job stays in Redis until it has finished. If its worker's machine is lost, another worker takes it after the visibility
+# timeout, which must be longer than any job. So a job may run twice.
 CELERY_TASK_ACKS_LATE = True
 CELERY_TASK_REJECT_ON_WORKER_LOST = True
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1

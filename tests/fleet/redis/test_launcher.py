@@ -27,7 +27,7 @@ def test_the_application_can_do_its_work_but_not_administer(tmp_path, program):
         for command in "CLIENT SETNAME w", "CLIENT LIST", "INFO", "PUBLISH c 1", "EVAL return(1) 0", "SELECT 1", "FLUSHDB":
             group.call(0, *command.split())
         for command in "CONFIG GET masterauth", "REPLICAOF NO ONE", "MODULE LIST", "DEBUG JMAP", "ACL LIST", "SHUTDOWN", "SYNC":
-            with pytest.raises(RedisError, match="NOPERM|not allowed"):
+            with pytest.raises(RedisError, match=r"NOPERM|not allowed"):
                 group.call(0, *command.split())
         with pytest.raises(OSError, match="does not answer"):
             group.switch_over(0, "first")

@@ -8,6 +8,7 @@ import pytest
 from tests.cli.kit import loggos
 from tests.fleet.postgres.kit import apply
 from tests.fleet.redis.group import needs_redis
+from tests.fleet.running import running_fleet
 from tests.operations.backup.test_restored_fleet import PASSPHRASE, running
 from tests.waiting import wait_for
 
@@ -26,6 +27,14 @@ uses = ["jobs"]
 [redis.jobs]
 memory = "160MiB"
 settings = { databases = 3 }
+"""
+PLAIN_SERVICE = """
+[service.jobs]
+command = "exec redis-server --bind $LOGGOS_HOST --port $PORT --dir $LOGGOS_VOLUME_DATA --appendonly yes"
+code = false
+volumes.data = { size = "1GiB", backup = true }
+ready = "tcp"
+healthy_after = "0s"
 """
 
 
@@ -67,3 +76,13 @@ def test_a_redis_serves_its_application_and_returns_from_a_backup(tmp_path):
     with running(tmp_path / "restored") as fleet:
         fleet.ready("shop.jobs")
         assert redis(fleet, "mget", "job", "large") == "queued"
+
+
+def test_a_redis_takes_over_the_volume_of_a_service_with_its_name(tmp_path):
+    with running_fleet(1) as fleet:
+        apply(fleet, tmp_path, SHOP.partition("[redis.")[0] + PLAIN_SERVICE)
+        fleet.cli("fleet", "exec", "shop.web", "--", "sh", "-c", "redis-cli -e -p $JOBS_PORT set job queued")
+        assert "remove it first" in apply(fleet, tmp_path, SHOP, check=False).stderr
+        fleet.cli("fleet", "stop", "shop", "--remove", "--yes")
+        apply(fleet, tmp_path, SHOP)
+        assert redis(fleet, "get", "job") == "queued"

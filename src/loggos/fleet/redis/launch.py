@@ -47,7 +47,7 @@ async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -
     used = [row.name for row in map(machine.workloads.get, spec.uses) if row and machine.spec_of(row).redis is not None]
     for name in used:
         launch = await _with_url(host, name, variable_prefix(spec, name), launch, is_only=len(used) == 1)
-    if spec.session is not None and len(used) == 1 and launch.command[:1] and launch.command[0] in _CLIENTS:
+    if spec.session is not None and used == [spec.session.workload] and launch.command[0] in _CLIENTS:
         launch = _signed_in(launch, variable_prefix(spec, used[0]), is_secured=bool(host.keys()))
     return launch
 
@@ -58,7 +58,8 @@ def members_of(fleet: FleetTables, name: str, own: Task) -> list[Member]:
     members = []
     for volume in fleet.volumes_of(name):
         is_wanted = volume.replica < fleet.workloads[name].replicas or volume.id in tasks
-        may_have_data = volume.has_data or (volume.state is VolumeState.NEW and bool(volume.source))
+        # A copy that has no node yet is not waited for, so that a cluster can be restored on one machine.
+        may_have_data = volume.has_data or (volume.state is VolumeState.NEW and bool(volume.source) and volume.id in tasks)
         if volume.name == names.VOLUME and (volume.id in own.volumes or (is_wanted and may_have_data)):
             task = tasks.get(volume.id)
             node = fleet.nodes.get(task.node) if task else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
 import subprocess
 from collections.abc import Iterable
@@ -20,6 +21,13 @@ def find_server() -> str:
         if found := shutil.which(name, path=_FOLDERS):
             return found
     raise RedisError("this machine has no Redis or Valkey: run `apt install redis-server` or `dnf install valkey` on every node")
+
+
+def check_version(server: str) -> None:
+    """Raise RedisError if a server is too old for its configuration."""
+    found = re.search(r"v=(\d+)\.(\d+)", subprocess.run([server, "--version"], capture_output=True, text=True, check=False).stdout)
+    if found and (int(found[1]), int(found[2])) < (6, 2):
+        raise RedisError(f"{server} has the version {found[1]}.{found[2]}: install Redis 6.2 or later, or Valkey, on every node")
 
 
 class Program:

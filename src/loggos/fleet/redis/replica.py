@@ -18,7 +18,7 @@ from loggos.fleet.redis.configuration import FENCED, GROUP, sentinel_lines, serv
 from loggos.fleet.redis.connection import FAILURES, Connection, RedisError, trusting
 from loggos.fleet.redis.election import DOWN_AFTER_S, LEASE_S, Position, Report, Term, claim_obstacle, claimed_term, may_claim
 from loggos.fleet.redis.instance import Instance, local_host, own_port, volume_path
-from loggos.fleet.redis.programs import Program
+from loggos.fleet.redis.programs import Program, check_version
 from loggos.fleet.redis.volume import Volume
 
 logger = logging.getLogger("loggos.redis")
@@ -40,12 +40,13 @@ class Replica:
 
     def __init__(self) -> None:
         self.instance = instance = _loaded()
+        check_version(instance.program)
         self.tls = trusting(instance)
         self.host = local_host(os.environ["LOGGOS_HOST"])
         self.volume = Volume(volume_path(), instance.program)
         admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password)
         self.server = Program(admin, instance.program, "redis.conf")
-        sentinel = Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, instance.admin_password)
+        sentinel = Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, instance.admin_password, timeout_s=1)
         self.sentinel = Program(sentinel, instance.program, "sentinel.conf", "--sentinel")
         self.report = Report(instance.own.replica, instance.own.volume, instance.task)
         self.info: dict[str, str] = {}
