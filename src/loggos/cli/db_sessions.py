@@ -87,10 +87,12 @@ def import_dump(
         run_database_session(cluster, running_database(cluster, name), command, is_admin=True, no_tty=True, stdin=source.fileno())
 
 
-def running_database(cluster: str, name: str) -> str:
-    """Return the name if it is that of a database with a primary, for which this waits as long as a fail-over takes."""
+def running_database(cluster: str, name: str, *, is_any_kind: bool = False) -> str:
+    """Return the name if it is that of a PostgreSQL with a primary, for which this waits as long as a fail-over takes."""
     admin = status_client(cluster)
     view = find_database(admin, name)
+    if view.kind != "postgres" and not is_any_kind:
+        raise CommandError(Situation.REJECTED, f"{name} is no PostgreSQL: run its own client through `loggos db tunnel {name}`")
     if view.state == "stopped":
         raise CommandError(Situation.REJECTED, f"{name} is stopped: apply its fleet file to start it")
     if view.primary is None:

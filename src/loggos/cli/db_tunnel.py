@@ -51,7 +51,7 @@ def tunnel(
     except OSError as error:
         raise InputError(f"cannot listen on port {port}: {error.strerror}. Choose another --port, or leave it out") from None
     with listener, exiting_on_signals(), tempfile.TemporaryDirectory() as folder, fleet_client(cluster) as api:
-        running_database(cluster, name)
+        running_database(cluster, name, is_any_kind=True)
         entrance = _Entrance(listener, Path(folder, "ca.pem"), partial(_print_url, name, as_json))
         failures = 0
         while failures < (ATTEMPTS if entrance.url else 1):

@@ -210,7 +210,8 @@ class SessionApi:
             raise ApiError(refusal.reason, 409)
         # Before the commit, because a command whose outcome is unknown may still run.
         details = {"workload": rows.name, "revision": revision.number, "session": spec.name, "command": list(spec.command)}
-        details |= {"role": role for name, role in spec.used_roles if name == rows.name}
+        if role := dict(spec.used_roles).get(rows.name):
+            details["role"] = role
         context.access.record_administration(call.principal, action, call.client, **details)
         await commit(context, Apply((spec,), user=call.principal.name))
 

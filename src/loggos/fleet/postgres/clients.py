@@ -1,6 +1,8 @@
 """Runs PostgreSQL's clients in a session: pg_dump, `import`, and every command of the superuser (docs/decisions/0102).
 
     python -m loggos.fleet.postgres.clients COMMAND [OPTION ...]
+
+The launch step puts it before such a command (sessions.py).
 """
 
 from __future__ import annotations
@@ -31,17 +33,17 @@ SELECT json_object_agg(name, setting) FROM pg_settings WHERE context = 'user' AN
     SELECT lower(split_part(unnest(setconfig), '=', 1)) FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase
     WHERE datname = '{DATABASE}' AND setrole = 0)
 """
-_WELCOME: Final = f"""You are the superuser. search_path is empty, so name schemas, as in public.orders.
+_WELCOME: Final = f"""You are the superuser. Your search_path is empty, so write public.orders for orders.
 What you create belongs to {SUPERUSER}, and the application cannot use it, unless you first run SET ROLE {OWNER}."""
 # The first line ends a COPY that may be open.
 _FAILURE: Final = b"\\.\nDO $$BEGIN RAISE 'this dump is incomplete, because pg_dump failed'; END$$;\n"
 
 
-def superuser_options() -> str:
-    """Return the PGOPTIONS that undo the owner's ALTER DATABASE SET. Raises DatabaseError."""
+def _superuser_settings() -> dict[str, str]:
+    """Return the settings that undo the owner's ALTER DATABASE SET. Raises DatabaseError."""
     variables = {**os.environ, "PGOPTIONS": _options(_SETTINGS)}
     defaults = json.loads(run(["psql", "-XAtqw", "--set=ON_ERROR_STOP=1", "postgres"], _SET_BY_OWNER, variables) or "{}")
-    return _options(defaults | _SETTINGS)
+    return {**defaults, **_SETTINGS}
 
 
 def _options(settings: dict[str, str]) -> str:
@@ -93,7 +95,7 @@ def load(as_json: bool) -> int:
         psql.wait()
         raise DatabaseError(f"Nothing was imported, because the file cannot be used: {error}") from None
     if psql.wait() == 3:
-        raise DatabaseError("Nothing was imported, because of the error above. The database must lack the dump's objects.")
+        raise DatabaseError("Nothing was imported, because of the error above: remove its cause, and repeat the import.")
     if psql.returncode:
         raise DatabaseError("The import has lost its connection. Look whether its tables exist, and otherwise repeat it.")
     run(["psql", "-Xqw"], "ANALYZE;")
@@ -110,7 +112,10 @@ def load(as_json: bool) -> int:
 def main(command: Sequence[str]) -> int:
     """Run a command with the session's variables, and return its exit code. Raises DatabaseError."""
     if os.environ["PGUSER"] == SUPERUSER:
-        os.environ["PGOPTIONS"] = superuser_options()
+        settings = _superuser_settings()
+        if command[0] == "import":  # Its script empties the path, and PostGIS adds its schemas to the application's.
+            del settings["search_path"]
+        os.environ["PGOPTIONS"] = _options(settings)
     if command[0] == "pg_dump":
         return dump(command)
     if command[0] == "import":
@@ -118,7 +123,7 @@ def main(command: Sequence[str]) -> int:
     if os.isatty(0) and len(command) == 1:
         print(_WELCOME, flush=True)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # which Python ignores
-    os.execvp(command[0], list(command))
+    return os.execvp(command[0], list(command))
 
 
 if __name__ == "__main__":

@@ -38,7 +38,7 @@ _LEFT_OUT: Final = _pattern(
     r"|SET (default_tablespace|transaction_timeout) |BEGIN;|COMMIT;|\\(un)?restrict "
     r'|CREATE EVENT TRIGGER .* EXECUTE FUNCTION "?_heroku"?\.'  # they call what only Heroku has
 )
-_BEGIN: Final = f"BEGIN; CREATE ROLE {IMPORTER} SUPERUSER; SET ROLE {IMPORTER};\n"
+_BEGIN: Final = f"SET search_path = ''; BEGIN; CREATE ROLE {IMPORTER} SUPERUSER; SET ROLE {IMPORTER};\n"
 # An event trigger also runs in the superuser's sessions, so the application must be unable to replace its function.
 _COMMIT: Final = f"""
 SET ROLE NONE; SET search_path = '';

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.postgres.names import OWNER
+from loggos.fleet.postgres.names import DATABASE, OWNER
 from loggos.fleet.postgres.programs import DatabaseError, run
 
 if TYPE_CHECKING:
@@ -42,6 +42,16 @@ SELECT format('GRANT USAGE ON SCHEMA %s TO {OWNER}', relnamespace::regnamespace)
     format('GRANT SELECT, UPDATE%s ON %s TO {OWNER}', CASE relkind WHEN 'S' THEN '' ELSE ', INSERT, DELETE' END, oid::regclass)
 FROM pg_class WHERE NOT has_table_privilege('{OWNER}', oid, 'UPDATE') AND (oid IN (TABLE configuration) OR relkind = 'S'
     AND oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refobjid IN (TABLE configuration))) \\gexec
+"""
+# PostGIS's topology and geocoder make the search_path with which a session began, and their schemas, the database's. So the
+# session begins with the application's. The query repairs a database that got the administrator's.
+_PREPARE: Final = f"""
+\\connect -reuse-previous=on "options='--role=none --local_preload_libraries= --statement_timeout=0'"
+SET search_path = pg_catalog; SET lock_timeout = '{LOCK_S}s'; SET default_transaction_read_only = off;
+SELECT 'ALTER DATABASE {DATABASE} SET ' || replace(entry, 'pg_catalog', '"$user", public')
+FROM pg_db_role_setting JOIN pg_database ON oid = setdatabase, unnest(setconfig) entry
+WHERE datname = '{DATABASE}' AND setrole = 0 AND entry ~ '^search_path=pg_catalog(, (topology|tiger))+$' \\gexec
+SET search_path = public;
 """
 
 logger = logging.getLogger("loggos.fleet.postgres")
@@ -105,10 +115,8 @@ def create_extensions(server: Server, names: Sequence[str]) -> dict[str, str]:
     """Create the missing extensions, each by itself, and return PostgreSQL's error for each one that has failed."""
     failures = {}
     for name in names:
-        statements = f"SET ROLE NONE; SET search_path = public; SET lock_timeout = '{LOCK_S}s'; "
-        statements += "SET default_transaction_read_only = off;\n"
         try:
-            server.sql(f'{statements}CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n{GRANT_CONFIGURATION}', CREATE_S)
+            server.sql(f'{_PREPARE}CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE;\n{GRANT_CONFIGURATION}', CREATE_S)
         except DatabaseError as error:
             failures[name] = str(error).rpartition("ERROR: ")[2].removesuffix(".")
     return failures

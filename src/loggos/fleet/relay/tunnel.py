@@ -13,7 +13,6 @@ import os
 import struct
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
@@ -25,6 +24,7 @@ import msgspec
 DATA_BYTES_MAX: Final = 32 << 10
 WINDOW: Final = 8
 ACKNOWLEDGED: Final = WINDOW // 2  # frames by one acknowledgement, since each costs a call of the fleet's API
+LINGER_S: Final = 1.0  # to deliver what came before a reset, such as a server's last error
 _HEAD: Final = struct.Struct("!IBH")  # the connection's number, the kind, and the length of the data
 
 Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
@@ -34,7 +34,7 @@ class _Kind(IntEnum):
     OPEN = 0
     DATA = 1  # without any, it is the end of that direction
     ACKNOWLEDGE = 2
-    CLOSE = 3
+    RESET = 3
 
 
 class Login(msgspec.Struct, frozen=True):
@@ -48,7 +48,8 @@ class Login(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Connection:
-    received: asyncio.Queue[bytes | None] = field(default_factory=asyncio.Queue)  # None once the other end has closed it
+    task: asyncio.Task[None]
+    received: asyncio.Queue[bytes] = field(default_factory=asyncio.Queue)
     window: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, WINDOW))
 
 
@@ -79,61 +80,65 @@ class Tunnel:
                 for _ in range(ACKNOWLEDGED):
                     connection.window.release()
             elif connection is not None:
-                connection.received.put_nowait(data if kind == _Kind.DATA else None)
+                connection.received.put_nowait(data)
+                if kind == _Kind.RESET:
+                    asyncio.get_running_loop().call_later(LINGER_S, connection.task.cancel)
 
     def _send(self, number: int, kind: _Kind, data: bytes = b"") -> None:
         self._write(_HEAD.pack(number, kind, len(data)) + data)
 
     def _start(self, number: int, connect: Connect) -> asyncio.Task[None]:
-        self._connections[number] = _Connection()
-        return self._tasks.create_task(self._carry(number, connect))
+        task = self._tasks.create_task(self._carry(number, connect))
+        self._connections[number] = _Connection(task)
+        return task
 
     async def _carry(self, number: int, connect: Connect) -> None:
-        with suppress(OSError):
+        """Copy until both directions have ended, or one has failed."""
+        try:
             reader, writer = await connect()
-            sending = self._tasks.create_task(self._send_data(number, reader))
             try:
-                await self._deliver(number, writer, sending)
+                async with asyncio.TaskGroup() as directions:
+                    directions.create_task(self._send_data(number, reader))
+                    directions.create_task(self._deliver(number, writer))
                 writer.close()
                 await writer.wait_closed()
-            finally:
-                sending.cancel()
+            except BaseException:
                 writer.transport.abort()
-        del self._connections[number]
-        self._send(number, _Kind.CLOSE)
+                raise
+        except* OSError:
+            self._send(number, _Kind.RESET)
+        finally:
+            del self._connections[number]
 
     async def _send_data(self, number: int, reader: asyncio.StreamReader) -> None:
-        connection = self._connections[number]
-        try:
-            while await connection.window.acquire() and (data := await reader.read(DATA_BYTES_MAX)):
-                self._send(number, _Kind.DATA, data)
-            self._send(number, _Kind.DATA)
-        except OSError:
-            connection.received.put_nowait(None)
+        window = self._connections[number].window
+        while await window.acquire() and (data := await reader.read(DATA_BYTES_MAX)):
+            self._send(number, _Kind.DATA, data)
+        self._send(number, _Kind.DATA)
 
-    async def _deliver(self, number: int, writer: asyncio.StreamWriter, sending: asyncio.Task[None]) -> None:
+    async def _deliver(self, number: int, writer: asyncio.StreamWriter) -> None:
         delivered = 0
-        while (data := await self._connections[number].received.get()) is not None:
-            if not data:
-                if sending.done():
-                    return
-                writer.write_eof()
-                continue
+        while data := await self._connections[number].received.get():
             writer.write(data)
             await writer.drain()
             delivered += 1
             if delivered % ACKNOWLEDGED == 0:
                 self._send(number, _Kind.ACKNOWLEDGE)
+        writer.write_eof()
 
 
-async def _serve(prefix: str) -> None:
+def _login(prefix: str) -> Login:
     url, address, ca_file = (os.environ.get(f"{prefix}_{part}", "") for part in ("URL", "ADDRESS", "CA_FILE"))
-    host, _, port = address.rpartition(":")
+    return Login(url, address, ca_file, ca_file and Path(ca_file).read_text())
+
+
+async def _serve(login: Login) -> None:
+    host, _, port = login.address.rpartition(":")
     loop = asyncio.get_running_loop()
     frames = asyncio.StreamReader()
     await loop.connect_read_pipe(partial(asyncio.StreamReaderProtocol, frames), sys.stdin)
     output, _ = await loop.connect_write_pipe(asyncio.Protocol, sys.stdout)
-    output.write(msgspec.json.encode(Login(url, address, ca_file, ca_file and Path(ca_file).read_text())) + b"\n")
+    output.write(msgspec.json.encode(login) + b"\n")
     try:
         async with asyncio.TaskGroup() as tasks:
             await Tunnel(output.write, tasks).receive(frames, partial(asyncio.open_connection, host, int(port)))
@@ -142,4 +147,4 @@ async def _serve(prefix: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_serve(sys.argv[1]))
+    asyncio.run(_serve(_login(sys.argv[1])))
