@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from loggos.fleet.fleet_file.application import APPLICATION_KEYS
+from loggos.fleet.fleet_file.autoscale import AUTOSCALE_KEYS
+from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS
 from loggos.fleet.fleet_file.reader import QUEUE_KEYS, parse_fleet_file
-from loggos.fleet.fleet_file.workload import AUTOSCALE_KEYS, SERVICE_KEYS, SHARED_KEYS, TASK_KEYS
-from loggos.fleet.postgres.table import POSTGRES_KEYS
-from loggos.fleet.proxy.table import PROXY_KEYS
+from loggos.fleet.postgres.table import KEYS as POSTGRES_KEYS
+from loggos.fleet.proxy.table import KEYS as PROXY_KEYS
 
 DOCS = Path(__file__).parents[2] / "docs"
 KEYS = {

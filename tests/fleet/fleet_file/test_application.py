@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
-from loggos.fleet.spec_levels import later_setting
 from loggos.fleet.workloads import SecretRef
 
 APP = '[application]\nname = "shop"\n'

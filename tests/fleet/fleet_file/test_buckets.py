@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.spec_levels import later_setting
 from loggos.operations.workloads.bucket_launch import with_defaults
 from loggos.protocols.s3_variables import s3_variables
 
@@ -25,7 +25,10 @@ def test_the_url_is_stored_as_a_browser_sends_it():
     [
         *[(f'bucket = "{name}"', "3 to 63") for name in ("ab", "Pics", "a/b", "a..b", "10.0.0.1")],
         *[(f'bucket = "{name}"', "Loggos itself") for name in ("webhdfs", "fleet")],
-        *[(f'bucket = "pics"\nbucket_url = "{url}"', "a scheme") for url in ("a.org", "http://a/b", "http://*", "http://a:65536")],
+        *[
+            (f'bucket = "pics"\nbucket_url = "{url}"', "a scheme")
+            for url in ("a.org", "http://a/b", "http://*", "http://a:65536")
+        ],
         ('bucket_url = "http://a.org"', "has no bucket"),
     ],
 )

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.spec_levels import later_setting
 
 ACME = '[proxy.acme]\nemail = "ops@example.org"\ndirectory = "https://ca.test/dir"\naccept_terms = true\n'
 RELEASED = '[proxy]\nport = 8443\ncertificate = "chain"\nkey = "key"\n'

@@ -12,8 +12,8 @@ from loggos.fleet.agent.endpoints import Endpoints
 from loggos.fleet.applications import Deploy, StopApplication
 from loggos.fleet.commands import Stop
 from loggos.fleet.export.manifests import manifests
+from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.route_owners import route_conflicts
-from loggos.fleet.spec_levels import later_setting
 from tests.fleet.machine.test_releases import SETTLE, Shop
 from tests.fleet.machine.world import service
 

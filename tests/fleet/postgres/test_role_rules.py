@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from loggos.base.errors import InputError
 from loggos.fleet.applications import Deploy
 from loggos.fleet.commands import AdvanceRotation, BeginRotation, ConfirmVolumes, StartRun, Stop
+from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.handlers.rotations import former_holders
 from loggos.fleet.postgres.credentials import Credentials
-from loggos.fleet.spec_levels import needed_level
 from loggos.fleet.table_rows import Rotation, RotationStage
 from tests.fleet.export.test_export import objects_of
 from tests.fleet.machine.test_releases import Shop

@@ -9,12 +9,12 @@ import yaml
 
 from loggos.base.errors import InputError
 from loggos.fleet.export.bundle import DATABASES_NAME, export
+from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
 from loggos.fleet.impact.engine import what_if
 from loggos.fleet.impact.inputs import Scenario
 from loggos.fleet.redis.election import EMPTY, PATIENCE_S, Position, Report, may_claim
 from loggos.fleet.redis.instance import Instance, Member
-from loggos.fleet.spec_levels import needed_level
 from tests.fleet.export.test_application import NOTES, variables_of
 from tests.fleet.export.test_export import objects_of
 from tests.fleet.impact.test_engine import cluster

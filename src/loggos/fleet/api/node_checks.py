@@ -17,9 +17,10 @@ from loggos.base.addresses import address_parts
 from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.references import reference_warnings
 from loggos.fleet.api.views import Refusal, Submission
+from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.managed.registry import built_in, is_database, managed_of
-from loggos.fleet.spec_levels import SPEC_LEVEL, later_setting
+from loggos.fleet.spec_levels import SPEC_LEVEL
 from loggos.fleet.workloads import WorkloadSpec
 from loggos.protocols.routes import split_route
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from loggos.fleet.fleet_file.levels import LATER_FIELDS
 from loggos.fleet.spec_levels import LEVEL_5_FIELDS
 from loggos.fleet.workloads import Signal
 
@@ -42,10 +43,17 @@ def _at_level_6(holder: str, value: Any) -> Any:
         return value
     if holder not in ("spec", "specs"):
         return {field: _at_level_6(field, inner) for field, inner in value.items()}
-    spec = {field: inner for field, inner in value.items() if field != "objective"}
+    spec = _without_later_fields("", value)
     if (autoscale := spec.get("autoscale")) and autoscale["signal"] == Signal.OBJECTIVE:
         spec["autoscale"] = autoscale | {"signal": Signal.REQUESTS.value}  # the nearest that such a client knows
     return spec
+
+
+def _without_later_fields(prefix: str, value: Any) -> Any:
+    if isinstance(value, dict):
+        known = [field for field in value if prefix + field not in LATER_FIELDS]
+        return {field: _without_later_fields(f"{prefix}{field}.", value[field]) for field in known}
+    return [_without_later_fields(prefix, item) for item in value] if isinstance(value, list | tuple) else value
 
 
 def _pruned(holder: str, value: Any) -> Any:

@@ -30,6 +30,7 @@ from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
 from loggos.fleet.applications import APPLICATIONS_LEVEL, Deploy, Project, is_release_command, is_released, prefix_of, scope_of
 from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
+from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.registry import BUILT_IN
@@ -39,7 +40,6 @@ from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.release_rules import left_out, needs_command, owned_names, owners_term
 from loggos.fleet.route_owners import site_owners
-from loggos.fleet.spec_levels import needed_level
 from loggos.fleet.table_rows import Workload
 from loggos.fleet.workloads import Kind, QueueSpec, SecretRef, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route

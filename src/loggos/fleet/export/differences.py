@@ -10,33 +10,20 @@ from loggos.fleet.code.archive import LOCK_NAME
 from loggos.fleet.export import dialect
 from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, WINDOW_S_MAX
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
+from loggos.fleet.fleet_file.key import Key, in_order
+from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS, own_keys
 from loggos.fleet.fleet_file.reader import FleetFile
+from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import shown
 from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
 from loggos.fleet.uses import REFERENCE, variable_prefix
 from loggos.fleet.workloads import Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
-_WITHOUT_COUNTERPART: Final = {
-    "roles": "give the pod the profile of a user with these roles",
-    "may_submit": "give the pod the profile of a user who may submit",
-    "bucket": "copy it to any S3 server, and give the pod AWS_ENDPOINT_URL, AWS_STORAGE_BUCKET_NAME and an access key",
-    "bucket_url": "set AWS_ENDPOINT_URL to an endpoint that browsers can reach",
-    "processes": "the kubelet's podPidsLimit applies to all pods of a node",
-    "priority": "create a PriorityClass, and name it in the pod",
-    "queue": "queues need an add-on such as Kueue",
-    "gang": "the pods start one by one, unless an add-on such as Kueue admits them together",
-    "policy": "the ingress controller chooses its own",
-    **dict.fromkeys(("max_body", "request_timeout", "buffer_uploads"), "set it in the ingress controller"),
-    "objective": "write alerting rules on the ingress controller's metrics, and probe with the blackbox exporter",
-    "replace_after": "the pods of a lost node are replaced after 5 minutes",
-    "healthy_after": "set minReadySeconds",
-    "stop_signal": "set STOPSIGNAL in the image",
-    "primary": "the Service leads to all ready pods, unless you label the primary and select that",
-    "lease": "pods have no leases",
-    "parent": "the Job does not end with another",
-    "temporary": "set the Job's ttlSecondsAfterFinished",
-}
+_FIRST_KEYS: Final = (  # the order in which keys are reported; any other follows these
+    "roles", "may_submit", "bucket", "bucket_url", "processes", "priority", "queue", "gang", "policy", "max_body",
+    "request_timeout", "buffer_uploads", "objective", "replace_after", "healthy_after", "stop_signal", "primary", "lease",
+)  # fmt: skip
 
 
 class Difference(NamedTuple):
@@ -91,11 +78,11 @@ def _of_workload(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str
         yield "", f"Kubernetes does not accept this name, so it is called {name}"
     if (managed := managed_of(spec)) is not UNMANAGED:
         yield from managed.differences_part().differences(spec)
+        yield from _not_exported(own_keys(spec), file.sections[spec.name])
         return
     yield from _of_state(file, spec)
-    for key, advice in _WITHOUT_COUNTERPART.items():
-        if key in file.sections[spec.name]:
-            yield key, f"{key} is not exported: {advice}"
+    keys = (SERVICE_KEYS if spec.kind is Kind.SERVICE else TASK_KEYS) | SHARED_KEYS
+    yield from _not_exported(in_order(keys, _FIRST_KEYS), file.sections[spec.name])
     for secret in () if spec.application else spec.secrets:
         command = f"kubectl create secret generic {dialect.object_name(secret.name)} --from-file={SECRET_KEY}=FILE"
         yield "secrets", f"the value of the secret {shown(secret.name)} is not exported: run `{command}`"
@@ -111,6 +98,10 @@ def _of_workload(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str
         yield "", "a Job cannot be updated: delete it before applying a changed one"
     yield from _of_traffic(spec)
     yield from _of_placement(spec)
+
+
+def _not_exported(keys: list[Key], section: Section) -> list[tuple[str, str]]:
+    return [(key.name, f"{key.name} is not exported: {key.export}") for key in keys if key.export and key.name in section]
 
 
 def _of_state(file: FleetFile, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.fleet.bounds import NAME_CHARS_MAX
+from loggos.fleet.fleet_file.keys import SHARED_KEYS, TASK_KEYS
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_command, parse_name
-from loggos.fleet.fleet_file.workload import SHARED_KEYS, TASK_KEYS
 from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.secrets.variables import variable_problem
 from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped

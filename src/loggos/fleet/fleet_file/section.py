@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from loggos.base.errors import InputError
-from loggos.fleet.fleet_file.values import parse_integer, shown, suggestion
+from loggos.fleet.fleet_file.values import each, integer, shown, suggestion
 from loggos.lib.toml_reader import locate
 
 T = TypeVar("T")
@@ -76,15 +76,11 @@ class Section:
 
     def integer(self, key: str, low: int, high: int, default: int) -> int:
         """Return a whole number from `low` to `high`."""
-        return self.get(key, lambda value: parse_integer(value, low, high), default)
+        return self.get(key, integer(low, high), default)
 
     def each(self, key: str, parse: Callable[[object], T]) -> tuple[T, ...]:
         """Return the distinct parsed items of a list. A single value stands for a list of one."""
-
-        def parse_all(value: object) -> tuple[T, ...]:
-            return tuple(dict.fromkeys(parse(item) for item in (value if isinstance(value, list) else [value])))
-
-        return self.get(key, parse_all, ())
+        return self.get(key, each(parse), ())
 
     def table(self, key: str, defaults: Section | None = None) -> Section:
         """Return the table under a key of this table itself, which is empty if the key is not set."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from fractions import Fraction
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from math import ceil
-from typing import Final
+from typing import Final, TypeVar
 
 from loggos.base.durations import AMOUNT, DURATION_HINT, NUMBER, duration_in_ms
 from loggos.base.errors import InputError
@@ -20,6 +20,8 @@ from loggos.base.sizes import SIZE_HINT, size_in_bytes
 from loggos.fleet.uses import split_check
 from loggos.fleet.workloads import READY_TCP, STOP_SIGNALS, LabelConstraint
 from loggos.protocols import routes
+
+T = TypeVar("T")
 
 SHELL: Final = ("/bin/sh", "-c")
 CPU_MILLI_MAX: Final = 1_024_000  # more cores than one machine has
@@ -78,6 +80,16 @@ def parse_integer(value: object, low: int, high: int) -> int:
     return value
 
 
+def integer(low: int, high: int) -> Callable[[object], int]:
+    """Return a parser of whole numbers from `low` to `high`."""
+    return lambda value: parse_integer(value, low, high)
+
+
+def each(parse: Callable[[object], T]) -> Callable[[object], tuple[T, ...]]:
+    """Return a parser of a list, which gives its distinct items. A single value stands for a list of one."""
+    return lambda value: tuple(dict.fromkeys(map(parse, value if isinstance(value, list) else [value])))
+
+
 def parse_cpu(value: object, milli_max: int = CPU_MILLI_MAX) -> int:
     """Convert cores, such as 0.5 or "500m", to thousandths of a core."""
     found = AMOUNT.fullmatch(str(value).strip())
@@ -114,6 +126,13 @@ def parse_duration(value: object) -> int:
     duration_ms = ceil(exact_ms)
     if duration_ms > DURATION_MS_MAX:
         raise InputError(f"{shown(value)} is longer than a year: check its unit")
+    return duration_ms
+
+
+def parse_positive_duration(value: object) -> int:
+    """Convert a duration that cannot be 0 to milliseconds."""
+    if not (duration_ms := parse_duration(value)):
+        raise InputError("must be longer than 0: raise it, or remove the key")
     return duration_ms
 
 

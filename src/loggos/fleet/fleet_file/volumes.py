@@ -52,3 +52,10 @@ def _parse_path(value: object) -> str:
     if path.is_absolute() or ".." in path.parts or not path.parts:
         raise InputError(f'{values.shown(value)} is not a path within the volume, such as "dump.rdb"')
     return str(path)
+
+
+def volume_words(volume: VolumeSpec) -> str:
+    """Return a volume's name with its settings."""
+    size = f"{volume.size_mib:,} MiB" if volume.size_mib else ""
+    details = ", ".join(filter(None, (size, volume.path and f"at {volume.path}", "backed up" * volume.is_backed_up)))
+    return volume.name + (details and f" ({details})")

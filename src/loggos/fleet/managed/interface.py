@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.export.dialect import Manifest
+    from loggos.fleet.fleet_file.key import Key
     from loggos.fleet.fleet_file.section import Section
     from loggos.fleet.managed.views import DatabaseView
     from loggos.fleet.runner.interface import Launch
@@ -52,6 +53,10 @@ class Trouble(NamedTuple):
 
 class TablePart(Protocol):
     """The module `table`."""
+
+    @property
+    def KEYS(self) -> Mapping[str, Key]:
+        """All keys of its table."""
 
     def expand(self, name: str, section: Section) -> WorkloadSpec:
         """Return the specification of the table with this full name. Raises InputError."""
@@ -121,6 +126,7 @@ class Managed:
 
     table = ""  # in a fleet file; also the name of its package
     noun = "service"
+    level = 0  # the feature level that added its field to the specification, if that is above SPEC_LEVEL
     # A database keeps an application's data. It is no member of releases, which wait for it. It has an account of its own, only
     # its fleet file can scale it, and a session on it runs its clients.
     is_database = False
@@ -148,14 +154,6 @@ class Managed:
     def describes(self, spec: WorkloadSpec) -> bool:
         """Return whether a workload is of this kind."""
         return False
-
-    def settings(self, spec: WorkloadSpec) -> Iterable[tuple[str, str]]:
-        """Return the labels and values of its own keys, for `fleet show` and for differences. An empty value is left out."""
-        return ()
-
-    def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
-        """Return the feature level above 6 that its own keys need and the key that is the reason, or 0 and ""."""
-        return 0, ""
 
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
         """Return the key and the reason if the data of a stable revision cannot run under the `wanted` one."""

@@ -23,6 +23,8 @@ from loggos.fleet.api.sessions import OpenSession, session_spec
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.controller.step import describe_exit
+from loggos.fleet.fleet_file.key import Heir
+from loggos.fleet.fleet_file.keys import inherited
 from loggos.fleet.measure.gauges import MeasurementError
 from loggos.fleet.measure.queue_model import Request
 from loggos.fleet.room import Room
@@ -55,8 +57,7 @@ def spare_spec(tables: FleetTables, spec: WorkloadSpec, suffix: str) -> Workload
     """Return a spare of a service. It reserves less CPU than a replica only if no node has that. Raises MeasurementError."""
     session = session_spec(spec, OpenSession(spec.name, "0" * 8))
     name = spec.name[: NAME_CHARS_MAX - len(suffix)] + suffix
-    copy = replace(session, name=name, command=spec.command, ready=READY_TCP, port=spec.port, ports=spec.ports)
-    copy = replace(copy, image_port=spec.image_port, stop_signal=spec.stop_signal)
+    copy = replace(inherited(session, spec, Heir.SPARE), name=name, ready=READY_TCP)
     room = Room(tables)
     obstacles = []
     for cpu_milli in spec.resources.cpu_milli, spec.resources.cpu_milli // 2, session.resources.cpu_milli, 0:

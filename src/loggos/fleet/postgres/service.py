@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
 from loggos.fleet.postgres.role_rules import role_problem
-from loggos.fleet.postgres.rules import UPGRADE_LEVEL, version_change_problem
+from loggos.fleet.postgres.rules import version_change_problem
 
 if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
@@ -33,20 +33,6 @@ class _Postgres(Managed):
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.postgres is not None
-
-    def settings(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        assert spec.postgres is not None
-        yield "PostgreSQL", str(spec.postgres.version or "")
-        yield "settings", ", ".join(f"{name} = {value}" for name, value in spec.postgres.settings)
-        yield "extensions", ", ".join(spec.postgres.extensions)
-        yield "database roles", ", ".join(f"{name} = {access}" for name, access in spec.database_roles)
-        yield "retention", f"{spec.postgres.retention_days} d"
-        yield "drill query", spec.drill_query
-
-    def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
-        if spec.postgres and spec.postgres.is_upgraded:
-            return UPGRADE_LEVEL, "version"
-        return (7, "drill_query") if spec.drill_query else (0, "")
 
     def change_problem(self, present: WorkloadSpec, wanted: WorkloadSpec) -> tuple[str, str] | None:
         if present.postgres is None or wanted.postgres is None or wanted.postgres.is_upgraded:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 from functools import partial
 from typing import Final
@@ -10,53 +9,30 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import scope_of
+from loggos.fleet.fleet_file.key import PAIR, Key, key_table
+from loggos.fleet.fleet_file.keys import DATABASE_KEYS, SHARED_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.fleet_file.values import parse_disk, parse_duration, parse_text, shown
-from loggos.fleet.fleet_file.workload import PLACEMENT_KEYS, read_shared
+from loggos.fleet.fleet_file.values import each, integer, parse_disk, parse_duration, parse_text, shown
+from loggos.fleet.fleet_file.workload import default_spec, read_database
 from loggos.fleet.postgres.names import API_PORT, VOLUME
 from loggos.fleet.postgres.role_rules import role_problem
-from loggos.fleet.postgres.rules import REPLICAS_MAX, VERSION_MIN, setting_problem
-from loggos.fleet.trials import NO_TRIAL_MS
-from loggos.fleet.workloads import Kind, Pairs, Postgres, VolumeSpec, WorkloadSpec
+from loggos.fleet.postgres.rules import REPLICAS_MAX, UPGRADE_LEVEL, VERSION_MIN, setting_problem
+from loggos.fleet.spec_levels import CAPACITY_LEVEL
+from loggos.fleet.workloads import Pairs, Postgres, VolumeSpec, WorkloadSpec
 
-POSTGRES_KEYS: Final = (
-    "replicas", "version", "memory", "size", "settings", "extensions", "retention", "roles", "drill_query",
-    "cpu", "cpu_limit", *PLACEMENT_KEYS, "spread", "start_timeout", "stop_timeout",
-)  # fmt: skip
 MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
 SIZE_MIB_MIN: Final = 256
 _DAY_MS: Final = 86_400_000
-# These take the place of [defaults], a change to which must not restart a database. A start may include a clone or a restore.
+# A start may include a clone or a restore.
 _DEFAULTS: Final = {"memory": "512MiB", "start_timeout": "12h", "stop_timeout": "2m"}
 
 
 def expand(name: str, section: Section) -> WorkloadSpec:
     """Return the specification of the database with this full name."""
-    section.check_keys(POSTGRES_KEYS)
-    shared = {key: value for key, value in section.values.items() if key != "roles"}  # a service's `roles` are the cluster's
-    spec = read_shared(name, Kind.SERVICE, dataclasses.replace(section, values={**_DEFAULTS, **shared}, defaults=None))
-    size_mib = section.get("size", parse_disk, 4_096)
-    for key, mib, least in ("memory", spec.resources.memory_mib, MEMORY_MIB_MIN), ("size", size_mib, SIZE_MIB_MIN):
-        if mib < least:
-            raise section.error(key, f'is too little for a database: use at least "{least}MiB"')
-    settings = section.table("settings")
-    postgres = Postgres(
-        version=section.integer("version", VERSION_MIN, 99, 0),
-        settings=tuple(sorted((key.lower(), settings.get(key, partial(_parse_setting, key), "")) for key in settings.values)),
-        extensions=section.each("extensions", _parse_extension),
-        retention_days=section.get("retention", _parse_days, 7),
-    )
+    spec = replace(default_spec(name), postgres=Postgres())
     return replace(
-        spec,
-        application=scope_of(name),
-        postgres=postgres,
-        database_roles=_read_roles(section.table("roles"), postgres),
-        drill_query=section.get("drill_query", parse_text, ""),
+        read_database(spec, section, KEYS, _DEFAULTS, "size", "version", "settings", "extensions", "retention"),
         command=("python", "-m", "loggos.fleet.postgres.launcher"),
-        count=section.integer("replicas", 1, REPLICAS_MAX, 1),
-        timing=replace(spec.timing, healthy_ms=NO_TRIAL_MS),
-        volumes=(VolumeSpec(VOLUME, size_mib),),
         ports=(API_PORT,),
         ready=f"{API_PORT}:/readiness?lag=64MB",
         live=f"{API_PORT}:/liveness",
@@ -64,11 +40,26 @@ def expand(name: str, section: Section) -> WorkloadSpec:
     )
 
 
-def _read_roles(roles: Section, postgres: Postgres) -> Pairs:
+def _read_size(section: Section, spec: WorkloadSpec) -> tuple[VolumeSpec, ...]:
+    size_mib = section.get("size", parse_disk, 4_096)
+    for key, mib, least in ("memory", spec.resources.memory_mib, MEMORY_MIB_MIN), ("size", size_mib, SIZE_MIB_MIN):
+        if mib < least:
+            raise section.error(key, f'is too little for a database: use at least "{least}MiB"')
+    return (VolumeSpec(VOLUME, size_mib),)
+
+
+def _read_settings(section: Section, _: WorkloadSpec) -> Pairs:
+    table = section.table("settings")
+    return tuple(sorted((key.lower(), table.get(key, partial(_parse_setting, key), "")) for key in table.values))
+
+
+def _read_roles(section: Section, spec: WorkloadSpec) -> Pairs:
+    assert spec.postgres is not None
+    roles = section.table("roles")
     for name, access in roles.values.items():
         if problem := role_problem(name, access):
             raise roles.error(name, problem)
-        if access == "replication" and ("wal_level", "logical") not in postgres.settings:
+        if access == "replication" and ("wal_level", "logical") not in spec.postgres.settings:
             raise roles.error(name, 'logical replication needs another setting: add settings.wal_level = "logical"')
     return tuple(sorted((name, str(access)) for name, access in roles.values.items()))
 
@@ -93,3 +84,18 @@ def _parse_days(value: object) -> int:
     if rest_ms or not days:
         raise InputError(f'{shown(value)} is not a number of whole days, such as "7d"')
     return days
+
+
+_UPGRADED: Final = {"postgres.is_upgraded": UPGRADE_LEVEL}  # which `loggos db upgrade` sets
+KEYS: Final = key_table(
+    Key("replicas", "count", integer(1, REPLICAS_MAX), default=1),
+    Key("version", "postgres.version", integer(VERSION_MIN, 99), shown="PostgreSQL", further_fields=_UPGRADED),
+    SHARED_KEYS["memory"],
+    Key("size", "volumes", read=_read_size),
+    Key("settings", "postgres.settings", read=_read_settings, shown={"settings": PAIR}),
+    Key("extensions", "postgres.extensions", each(_parse_extension), shown="extensions"),
+    Key("retention", "postgres.retention_days", _parse_days, default=7, shown={"retention": "{} d"}),
+    Key("roles", "database_roles", read=_read_roles, level=CAPACITY_LEVEL, shown={"database roles": PAIR}),
+    Key("drill_query", "drill_query", parse_text, level=CAPACITY_LEVEL, shown="drill query"),
+    *DATABASE_KEYS,
+)

@@ -8,29 +8,72 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.key import Key, key_table, pick, read_keys
+from loggos.fleet.fleet_file.keys import PLACEMENT_KEYS, RESOURCE_KEYS, SERVICE_KEYS, SHARED_KEYS, TIMING_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.fleet_file.values import (
-    parse_disk,
-    parse_flag,
-    parse_network,
-    parse_size,
-    parse_text,
-    parse_timeout,
-    parse_word,
-    shown,
-)
-from loggos.fleet.fleet_file.workload import PLACEMENT_KEYS, REQUEST_KEYS, RESOURCE_KEYS, TIMING_KEYS, read_shared
+from loggos.fleet.fleet_file.values import parse_disk, parse_flag, parse_network, parse_text, parse_timeout, parse_word, shown
+from loggos.fleet.fleet_file.workload import default_spec, read_table
 from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
-from loggos.fleet.workloads import READY_TCP, Acme, Kind, Pairs, ProxyTls, SecretRef, WorkloadSpec
+from loggos.fleet.proxy.service import proxy_options
+from loggos.fleet.spec_levels import SPEC_LEVEL
+from loggos.fleet.workloads import READY_TCP, Acme, Pairs, ProxyTls, SecretRef, WorkloadSpec
 from loggos.protocols.proxy_certificates import HTTP_PORT, HTTPS_PORT
 
-TLS_KEYS: Final = ("http_port", "https_port", "redirect", "certificates", "acme")
 ACME_KEYS: Final = ("email", "directory", "accept_terms", "ca")
 _EXAMPLE_DIRECTORY: Final = '"https://acme-v02.api.letsencrypt.org/directory"'
-PROXY_KEYS: Final = (
-    "port", "policy", "certificate", "key", *TLS_KEYS, *REQUEST_KEYS, *PROXY_VARIABLES,
-    *RESOURCE_KEYS, *PLACEMENT_KEYS, *TIMING_KEYS,
-)  # fmt: skip
+
+
+def _https_words(spec: WorkloadSpec) -> str | None:
+    tls = spec.tls
+    return f"port {tls.https_port}, and HTTP on {tls.http_port}{' with a redirect' * tls.redirects}" if tls else None
+
+
+def _certificate_words(spec: WorkloadSpec) -> str | None:
+    return ", ".join(f"{certificate} with {key}" for certificate, key in spec.tls.certificates) if spec.tls else None
+
+
+def _acme_words(spec: WorkloadSpec) -> str | None:
+    if spec.tls is None:
+        return None
+    acme = spec.tls.acme
+    return ", ".join(filter(None, (acme.directory, acme.email, acme.ca))) if acme else ""
+
+
+def _option(name: str, unit: str = "") -> Key:
+    """Declare a key that sets one of the PROXY_VARIABLES."""
+
+    def words(spec: WorkloadSpec) -> str | None:
+        value = proxy_options(spec).get(name)
+        return None if value is None else value + unit
+
+    def level(spec: WorkloadSpec) -> int:
+        return SPEC_LEVEL if name in proxy_options(spec) else 0
+
+    return Key(name, "environment", level_of_value=level, shown={name.replace("_", " "): words}, after="uploads")
+
+
+TLS_KEYS: Final = key_table(
+    Key("http_port", "tls.http_port"),
+    Key("https_port", "tls", shown={"HTTPS": _https_words}),
+    Key("redirect", "tls.redirects"),
+    Key("certificates", "tls.certificates", shown={"certificates": _certificate_words}),
+    Key("acme", "tls.acme", shown={"ACME": _acme_words}),
+)
+_REQUEST_KEYS: Final = pick(SERVICE_KEYS, "max_body", "request_timeout")
+KEYS: Final = key_table(
+    *pick(SERVICE_KEYS, "port", "policy"),
+    Key("certificate", "secrets"),
+    Key("key", "secrets"),
+    *TLS_KEYS.values(),
+    *_REQUEST_KEYS,
+    _option("all_interfaces"),
+    _option("trusted_proxies"),
+    _option("header_timeout", " s"),
+    _option("idle_timeout", " s"),
+    _option("upload_disk", " MiB"),
+    _option("access_log"),
+    *pick(SHARED_KEYS, *RESOURCE_KEYS, *PLACEMENT_KEYS, *TIMING_KEYS),
+)
 
 
 def with_tls(spec: WorkloadSpec, section: Section) -> WorkloadSpec:
@@ -92,24 +135,20 @@ def default_proxy() -> WorkloadSpec:
 
 def expand(name: str, section: Section) -> WorkloadSpec:
     """Return the specification of the built-in proxy. `certificate` and `key` name the secrets with which it serves TLS."""
-    section.check_keys(PROXY_KEYS)
+    section.check_keys(KEYS)
     tls = {key: section.get(key, parse_word, "") for key in ("certificate", "key") if key in section}
     if len(tls) == 1:
         raise section.error(next(iter(tls)), "TLS needs both certificate and key: set each to the name of a secret")
     spec = replace(
-        read_shared(name, Kind.SERVICE, section),
+        read_table(default_spec(name), section, {key.name: key for key in KEYS.values() if key not in _REQUEST_KEYS}),
         command=PROXY_COMMAND,
         count=1,
         is_on_every_node=True,
-        port=section.integer("port", 1, 65_535, 0),
         ready=READY_TCP,
-        policy=section.get("policy", parse_word, ""),
         secrets=tuple(SecretRef(secret) for secret in sorted(set(tls.values()))),
         environment=tuple((f"LOGGOS_PROXY_{key.upper()}", secret) for key, secret in tls.items()) + _read_options(section),
-        body_bytes_max=section.get("max_body", parse_size, 0),
-        silence_ms=section.get("request_timeout", parse_timeout, 0),
     )
-    return with_tls(spec, section)
+    return with_tls(read_keys(spec, section, _REQUEST_KEYS), section)
 
 
 def _read_options(section: Section) -> Pairs:

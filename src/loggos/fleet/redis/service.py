@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.interface import Managed
@@ -17,6 +17,7 @@ REDIS_LEVEL: Final = 7
 class _Redis(Managed):
     table = "redis"
     noun = "Redis"
+    level = REDIS_LEVEL
     is_database = True
     account_suffix = ".rd"
     needs_majority = True
@@ -27,13 +28,6 @@ class _Redis(Managed):
 
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.redis is not None
-
-    def settings(self, spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
-        assert spec.redis is not None
-        yield "settings", ", ".join(f"{name} = {value}" for name, value in spec.redis.settings)
-
-    def needed_level(self, spec: WorkloadSpec) -> tuple[int, str]:
-        return REDIS_LEVEL, "redis"
 
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         return login_variables(prefix, "", "", "", "", is_only=is_only)

@@ -1,0 +1,50 @@
+"""Reads a service's `autoscale`, and puts it into words."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.fleet.bounds import COUNT_MAX
+from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_text
+from loggos.fleet.workloads import Autoscale, Signal
+
+TARGET_MAX: Final = 10**12  # requests or records per replica: far more than any, and well within 64 bits
+_SIGNALS: Final = {"objective": Signal.OBJECTIVE, "cpu": Signal.CPU, "requests": Signal.REQUESTS, "lag": Signal.LAG}
+AUTOSCALE_KEYS: Final = ("min", "max", *_SIGNALS, "group", "down_after")
+_UNITS: Final = {Signal.CPU: "cores", Signal.REQUESTS: "requests in flight", Signal.LAG: "records of lag"}
+
+
+def read_autoscale(service: Section) -> Autoscale | None:
+    """Return how a service is scaled, or None if it is not. Raises InputError."""
+    if "autoscale" not in service:
+        return None
+    section = service.table("autoscale")
+    section.check_keys(AUTOSCALE_KEYS)
+    by_objective = section.get("objective", parse_flag, False)
+    signals = [key for key in section.values if key in _SIGNALS and (by_objective or key != "objective")]
+    if len(signals) != 1:
+        raise section.error(
+            "", "set exactly one of cpu, requests and lag to the amount that each replica should handle, or objective = true"
+        )
+    if "max" not in section:
+        raise section.error("", "the key max is missing: set it to the most replicas that may run")
+    signal = _SIGNALS[signals[0]]
+    if (signal is Signal.LAG) != ("group" in section):
+        raise section.error("group", "lag and group go together: set group to the consumer group whose lag is measured")
+    replicas_min = section.integer("min", 1, COUNT_MAX, 1)
+    return Autoscale(
+        signal=signal,
+        target=1 if by_objective else section.get("cpu", parse_cpu, 0) or section.integer(signals[0], 1, TARGET_MAX, 0),
+        replicas_min=replicas_min,
+        replicas_max=section.integer("max", replicas_min, COUNT_MAX, 0),
+        group=section.get("group", parse_text, ""),
+        down_after_ms=max(section.get("down_after", parse_duration, 0), "down_after" in section),  # 0 would mean the default
+    )
+
+
+def autoscale_words(scaling: Autoscale) -> str:
+    """Return the range and the target of autoscaling."""
+    amount = scaling.target / (1000 if scaling.signal is Signal.CPU else 1)
+    target = "its objective" if scaling.signal is Signal.OBJECTIVE else f"{amount:g} {_UNITS[scaling.signal]} for each"
+    return f"{scaling.replicas_min} to {scaling.replicas_max} replicas, aiming at {target}"

@@ -1,0 +1,268 @@
+"""Declares the keys of [service.NAME], [task.NAME] and [defaults]. A key is allowed in the tables that list it here."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.fleet.bounds import COUNT_MAX, GPUS_MAX
+from loggos.fleet.buckets import bucket_problem, bucket_url_problem
+from loggos.fleet.fleet_file import values
+from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_used_roles, read_uses
+from loggos.fleet.fleet_file.autoscale import autoscale_words, read_autoscale
+from loggos.fleet.fleet_file.environment import read_environment, read_secrets
+from loggos.fleet.fleet_file.key import Heir, Key, key_table, pick, seconds
+from loggos.fleet.fleet_file.objective import read_objective
+from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.values import (
+    each,
+    integer,
+    parse_duration,
+    parse_flag,
+    parse_name,
+    parse_positive_duration,
+    parse_word,
+)
+from loggos.fleet.fleet_file.volumes import read_volumes, volume_words
+from loggos.fleet.managed.registry import UNMANAGED, managed_of
+from loggos.fleet.objectives.goal import goal_of
+from loggos.fleet.spec_levels import CAPACITY_LEVEL, SPEC_LEVEL
+from loggos.fleet.trials import NO_TRIAL_MS
+from loggos.fleet.workloads import READY_TCP, Kind, Signal, WorkloadSpec
+from loggos.protocols.routes import split_route
+
+RETRIES_MAX: Final = 100  # a task that needs more is a service
+PRIORITY_MAX: Final = 1_000_000
+PROCESSES_MAX: Final = 1 << 22  # the most process ids that Linux has
+_IN_INGRESS: Final = "set it in the ingress controller"
+parse_port: Final = integer(1, 65_535)
+
+
+def _read_cpu(section: Section, spec: WorkloadSpec) -> int:
+    default_milli = spec.resources.cpu_milli
+    limit_milli = spec.resources.cpu_limit_milli
+    cpu_milli = section.get("cpu", values.parse_cpu, min(default_milli, limit_milli or default_milli))
+    if 0 < limit_milli < cpu_milli:
+        raise section.error("cpu_limit", f"is less than the {cpu_milli / 1_000:g} cores of cpu: raise it, or lower cpu")
+    return cpu_milli
+
+
+def _parse_bucket(value: object) -> str:
+    name = values.parse_text(value)
+    if problem := bucket_problem(name):
+        raise InputError(problem)
+    return name
+
+
+def _parse_bucket_url(value: object) -> str:
+    """Return the URL as a browser sends its host, which is signed: in lower case, and without the scheme's own port."""
+    url = values.parse_text(value).lower().removesuffix("/")
+    if problem := bucket_url_problem(url):
+        raise InputError(problem)
+    return url.removesuffix(":443" if url.startswith("https:") else ":80")
+
+
+def _read_bucket_url(section: Section, spec: WorkloadSpec) -> str:
+    url = section.get("bucket_url", _parse_bucket_url, "")
+    if spec.name and "bucket_url" in section.values and not spec.bucket:
+        raise section.error("bucket_url", 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
+    return spec.bucket and url
+
+
+def _read_image_port(section: Section, _: WorkloadSpec) -> int:
+    if "image_port" in section and "image" not in section:
+        raise section.error("image_port", "the service has no image: listen on $PORT, or set port")
+    return 0 if section.values.get("image_port") is False else section.integer("image_port", 1, 65_535, 0)
+
+
+def _read_task_port(section: Section, _: WorkloadSpec) -> dict[str, object]:
+    written = section.values.get("port")
+    return {"port": 0 if isinstance(written, bool) else section.get("port", parse_port, 0), "needs_port": bool(written)}
+
+
+def _read_uses(section: Section, spec: WorkloadSpec) -> dict[str, object]:
+    return {"uses": read_uses(spec.name, section), "used_roles": read_used_roles(spec.name, section)}
+
+
+def _uses_words(spec: WorkloadSpec) -> str:
+    roles = dict(spec.used_roles)
+    return ", ".join(f"{roles[used]}@{used}" if used in roles else used for used in spec.uses)
+
+
+def _command_words(command: tuple[str, ...]) -> str:
+    return command[-1] if command[:-1] == values.SHELL else shlex.join(command)
+
+
+def _cpu_words(spec: WorkloadSpec) -> str:
+    limit_milli = spec.resources.cpu_limit_milli
+    return f"{spec.resources.cpu_milli / 1000:g} cores" + (f" (at most {limit_milli / 1000:g})" if limit_milli else "")
+
+
+def _gpu_words(spec: WorkloadSpec) -> str:
+    gpus = spec.resources.gpus
+    return f"{gpus} GPU{'s' * (gpus > 1)}" if gpus else ""
+
+
+def _constraint_words(spec: WorkloadSpec) -> str:
+    return ", ".join(f"{one.label} {one.test} {' '.join(one.values)}".strip() for one in spec.constraints)
+
+
+def _count_words(spec: WorkloadSpec, kind: Kind) -> str | None:
+    if spec.kind is not kind:
+        return None
+    return "" if spec.is_on_every_node or spec.autoscale else str(spec.count)
+
+
+def _objective_words(spec: WorkloadSpec) -> str | None:
+    if spec.objective is None:
+        return None
+    return str(goal_of(spec)) + (spec.objective.probe and f", probed at {spec.objective.probe}")
+
+
+def _autoscale_level(spec: WorkloadSpec) -> int:
+    is_by_objective = spec.autoscale is not None and spec.autoscale.signal is Signal.OBJECTIVE
+    return CAPACITY_LEVEL if is_by_objective and spec.objective is None else 0  # otherwise the objective is the reason
+
+
+def _route_level(spec: WorkloadSpec) -> int:
+    return SPEC_LEVEL if any(route.path or route.port for route in map(split_route, spec.routes)) else 0
+
+
+# fmt: off
+# A session gets the resources and the timing as wholes, and the priority, all within its own limits (api/sessions.py).
+RESOURCE_KEYS: Final = key_table(
+    Key("cpu", "resources.cpu_milli", read=_read_cpu, shown={"resources": _cpu_words}),
+    Key("cpu_limit", "resources.cpu_limit_milli", values.parse_cpu),
+    Key("memory", "resources.memory_mib", values.parse_memory,
+        shown={"resources": lambda spec: f"{spec.resources.memory_mib:,} MiB"}),
+    Key("disk", "resources.disk_mib", values.parse_disk, shown={"resources": "{:,} MiB of disk"}),
+    Key("processes", "resources.processes_max", integer(1, PROCESSES_MAX),
+        shown={"process limit": lambda spec: str(spec.resources.processes_max)},
+        export="the kubelet's podPidsLimit applies to all pods of a node"),
+)
+PLACEMENT_KEYS: Final = key_table(
+    Key("queue", "queue", parse_name, shown={"placement": "queue {}"}, heir=Heir.SESSION,
+        export="queues need an add-on such as Kueue"),
+    Key("priority", "priority", integer(-PRIORITY_MAX, PRIORITY_MAX), shown={"placement": "priority {}"},
+        export="create a PriorityClass, and name it in the pod"),
+    Key("constraints", "constraints", each(values.parse_constraint), shown={"placement": _constraint_words}, heir=Heir.SESSION),
+    Key("tolerates", "tolerates", each(parse_word), shown={"placement": "tolerates {}"}, heir=Heir.SESSION),
+)
+TIMING_KEYS: Final = key_table(
+    Key("start_timeout", "timing.start_ms", parse_positive_duration, shown="start timeout"),
+    Key("drain_timeout", "timing.drain_ms", parse_duration, shown="drain timeout"),
+    Key("stop_timeout", "timing.stop_ms", parse_duration, shown="stop timeout"),
+    Key("replace_after", "timing.replace_ms", parse_duration, shown="replaced after",
+        export="the pods of a lost node are replaced after 5 minutes"),
+    Key("lease", "timing.lease_ms", parse_positive_duration, shown="lease", export="pods have no leases"),
+)
+
+# The keys of [defaults], and so of every service and task. reader.py reads those that name what is uploaded.
+SHARED_KEYS: Final = key_table(
+    Key("code", "code", shown={"code": lambda spec: spec.code.archive[:12] if spec.code else ""}, heir=Heir.SESSION),
+    Key("image", "image", heir=Heir.SESSION,
+        shown={"image": lambda spec: (spec.image.reference or spec.image.sha256[:12]) if spec.image else ""}),
+    Key("env", "environment", read=lambda section, _: read_environment(section), heir=Heir.SESSION,
+        shown={"variables": "{0[0]}"}),  # only the names, since the values may be confidential
+    Key("secrets", "secrets", read=lambda section, spec: read_secrets(section, spec.environment), heir=Heir.SESSION,
+        shown={"secrets": "{0.name} (version {0.version})"}),
+    Key("roles", "roles", lambda value: tuple(sorted(each(parse_word)(value))), shown="roles", heir=Heir.SESSION,
+        export="give the pod the profile of a user with these roles"),
+    Key("may_submit", "may_submit", parse_flag, shown="may submit", heir=Heir.SESSION,
+        export="give the pod the profile of a user who may submit"),
+    *RESOURCE_KEYS.values(),
+    Key("gpus", "resources.gpus", integer(0, GPUS_MAX), shown={"resources": _gpu_words}),
+    *PLACEMENT_KEYS.values(),
+    Key("spread", "spread", parse_word, shown={"placement": "spread over {}"}),
+    *TIMING_KEYS.values(),
+    Key("python"),
+    Key("requirements", shown={"requirements": lambda spec: spec.code.lock[:12] if spec.code else ""}),
+    Key("stop_signal", "stop_signal", values.parse_signal, heir=Heir.SPARE, export="set STOPSIGNAL in the image"),
+    Key("bucket", "bucket", _parse_bucket, heir=Heir.SESSION,
+        shown={"bucket": lambda spec: spec.bucket + (spec.bucket_url and f" at {spec.bucket_url}")},
+        export="copy it to any S3 server, and give the pod AWS_ENDPOINT_URL, AWS_STORAGE_BUCKET_NAME and an access key"),
+    Key("bucket_url", "bucket_url", read=_read_bucket_url, heir=Heir.SESSION,
+        export="set AWS_ENDPOINT_URL to an endpoint that browsers can reach"),
+    Key("uses", "uses", read=_read_uses, further_fields={"used_roles": CAPACITY_LEVEL}, shown={"uses": _uses_words},
+        heir=Heir.SESSION),
+)
+
+SERVICE_KEYS: Final = key_table(
+    Key("command", "command", values.parse_command, shown={"command": lambda spec: _command_words(spec.command)},
+        heir=Heir.SPARE),
+    Key("replicas", "count", integer(0, COUNT_MAX), default=1, shown={"replicas": lambda spec: _count_words(spec, Kind.SERVICE)}),
+    Key("singleton", "is_exclusive", parse_flag, shown={"placement": "never twice at once"}),
+    Key("every_node", "is_on_every_node", parse_flag, shown={"placement": "on every node"}),
+    Key("autoscale", "autoscale", read=lambda section, _: read_autoscale(section), level_of_value=_autoscale_level,
+        shown={"autoscale": lambda spec: autoscale_words(spec.autoscale) if spec.autoscale else None,
+               "consumer group": lambda spec: spec.autoscale.group if spec.autoscale else None,
+               "scales down after": lambda spec: seconds(spec.autoscale.down_after_ms) if spec.autoscale else None}),
+    Key("port", "port", parse_port, shown="port", heir=Heir.SPARE),
+    Key("ports", "ports", read=lambda section, _: read_ports(section), shown="ports", heir=Heir.SPARE),
+    Key("primary", "primary", read=lambda section, _: read_check(section, "primary"), shown="primary",
+        export="the Service leads to all ready pods, unless you label the primary and select that"),
+    Key("route", "routes", each(values.parse_route), level_of_value=_route_level,
+        shown={"routes": lambda spec: ", ".join(spec.routes) + (f" ({spec.policy})" if spec.routes and spec.policy else "")}),
+    Key("policy", "policy", parse_word, export="the ingress controller chooses its own"),
+    Key("ready", "ready", read=lambda section, spec: read_check(section, "ready", READY_TCP if spec.routes else ""),
+        shown="ready"),
+    Key("live", "live", read=lambda section, _: read_check(section, "live"), shown="live"),
+    Key("healthy_after", "timing.healthy_ms", lambda value: max(parse_duration(value), NO_TRIAL_MS), shown="healthy after",
+        export="set minReadySeconds"),
+    Key("max_body", "body_bytes_max", values.parse_size, shown={"max body": "{:,} bytes"}, export=_IN_INGRESS),
+    Key("request_timeout", "silence_ms", values.parse_timeout, shown="request timeout", export=_IN_INGRESS),
+    Key("buffer_uploads", "streams_uploads", lambda value: not parse_flag(value), shown={"uploads": "not buffered"},
+        export=_IN_INGRESS),
+    Key("image_port", "image_port", read=_read_image_port, shown="image port", heir=Heir.SPARE),
+    Key("volumes", "volumes", read=lambda section, _: read_volumes(section),
+        further_fields={"volumes.backup_paths": CAPACITY_LEVEL},
+        shown={"volumes": lambda spec: ", ".join(map(volume_words, spec.volumes))}),
+    Key("objective", "objective", read=lambda section, _: read_objective(section), level=CAPACITY_LEVEL,
+        shown={"objective": _objective_words},
+        export="write alerting rules on the ingress controller's metrics, and probe with the blackbox exporter"),
+)
+
+TASK_KEYS: Final = key_table(
+    SERVICE_KEYS["command"],
+    Key("count", "count", integer(1, COUNT_MAX), default=1, shown={"tasks per run": lambda spec: _count_words(spec, Kind.TASK)}),
+    Key("gang", "is_gang", parse_flag, shown={"placement": "as a gang"},
+        export="the pods start one by one, unless an add-on such as Kueue admits them together"),
+    Key("cron", "cron", values.parse_cron, shown={"schedule": lambda spec: spec.cron and f"{spec.cron} ({spec.zone or 'UTC'})"}),
+    Key("zone", "zone", values.parse_zone),
+    Key("overlap", "is_exclusive", read=lambda section, spec: not section.get("overlap", parse_flag, not spec.cron)),
+    Key("retries", "retries", integer(0, RETRIES_MAX), shown="retries"),
+    Key("timeout", "timing.run_ms", parse_positive_duration, shown="time limit"),
+    Key("port", "needs_port", read=_read_task_port, further_fields={"port": 0}, shown="gets a port"),
+    Key("parent", "parent", parse_name, shown="parent", export="the Job does not end with another"),
+    Key("temporary", "is_temporary", parse_flag, export="set the Job's ttlSecondsAfterFinished"),
+)
+
+# What a workload gets from [application], or from the command that submits it.
+IMPLIED_KEYS: Final = key_table(
+    Key("application", "application", heir=Heir.SESSION),
+    Key("build", "build", shown={"build": lambda spec: _command_words(spec.build)}, heir=Heir.SESSION),
+    Key("is_run_as_submitter", "is_run_as_submitter", shown="runs as its submitter", heir=Heir.SESSION),
+    Key("session", "session", further_fields={"session.is_admin": CAPACITY_LEVEL, "session.is_drill": CAPACITY_LEVEL}),
+)
+
+# What every managed database shares with services, besides memory.
+DATABASE_KEYS: Final = pick(SHARED_KEYS, "cpu", "cpu_limit", *PLACEMENT_KEYS, "spread", "start_timeout", "stop_timeout")
+# fmt: on
+
+_TABLES: Final = (SERVICE_KEYS, TASK_KEYS, SHARED_KEYS, IMPLIED_KEYS)
+COMMON_KEYS: Final = tuple(dict.fromkeys(key for table in _TABLES for key in table.values()))
+
+
+def own_keys(spec: WorkloadSpec) -> list[Key]:
+    """Return the keys that only the table of this managed service has."""
+    managed = managed_of(spec)
+    return [] if managed is UNMANAGED else [key for key in managed.table_part().KEYS.values() if key not in COMMON_KEYS]
+
+
+def inherited(task: WorkloadSpec, spec: WorkloadSpec, heir: Heir) -> WorkloadSpec:
+    """Return `task` with the settings of `spec` that are declared for this heir."""
+    for key in COMMON_KEYS:
+        if key.heir is heir:
+            task = key.inherit(task, spec)
+    return task

@@ -1,0 +1,57 @@
+"""Finds the settings of a specification that the nodes of an earlier feature level cannot decode (docs/decisions/0010)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from loggos.fleet.fleet_file.keys import COMMON_KEYS, own_keys
+from loggos.fleet.managed.registry import MANAGED, managed_of
+from loggos.fleet.spec_levels import LEVEL_5_FIELDS, SPEC_LEVEL
+from loggos.fleet.workloads import WorkloadSpec
+
+_KEYS: Final = (*COMMON_KEYS, *(key for each in MANAGED for key in each.table_part().KEYS.values()))
+_KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}
+LATER_FIELDS: Final = {  # the level of each field that SPEC_LEVEL lacks, by its path
+    **{field: level for key in _KEYS for field, level in key.fields.items() if level},
+    **{each.table: each.level for each in MANAGED if each.level},
+}
+
+
+def needed_level(spec: WorkloadSpec) -> tuple[int, str]:
+    """Return the feature level that a specification needs and the fleet file's key that is the reason, or 0 and ""."""
+    return max((*_by_value(spec), *_by_field(spec)), key=lambda reason: reason[0], default=(0, ""))
+
+
+def later_setting(spec: WorkloadSpec) -> str:
+    """Return the fleet file's key for a setting that needs SPEC_LEVEL, or ""."""
+    keys = [key for level, key in _by_value(spec) if level == SPEC_LEVEL] + [key for _, key in _by_field(spec)]
+    return keys[0] if keys else ""
+
+
+def _by_value(spec: WorkloadSpec) -> Iterator[tuple[int, str]]:
+    if (managed := managed_of(spec)).level:
+        yield managed.level, managed.table
+    for key in (*COMMON_KEYS, *own_keys(spec)):
+        if key.level_of_value and (level := key.level_of_value(spec)):
+            yield level, key.name
+
+
+def _by_field(spec: WorkloadSpec) -> Iterator[tuple[int, str]]:
+    for path in _paths("", msgspec.to_builtins(spec)):
+        holder, _, field = path.rpartition(".")
+        if field not in LEVEL_5_FIELDS.get(holder, "").split():
+            yield LATER_FIELDS.get(path, SPEC_LEVEL), _KEY_OF.get(path) or _KEY_OF.get(holder) or field
+
+
+def _paths(prefix: str, value: Any) -> Iterator[str]:
+    """Yield the path of each field that is set, before those of its own fields."""
+    if isinstance(value, dict):
+        for field, inner in value.items():
+            yield prefix + field
+            yield from _paths(f"{prefix}{field}.", inner)
+    elif isinstance(value, list | tuple):
+        for item in value:
+            yield from _paths(prefix, item)
