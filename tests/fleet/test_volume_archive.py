@@ -61,7 +61,7 @@ CHANGES = {
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_volume_that_keeps_changing_gets_no_copy(volume, change):
     (volume / "live").write_text("0" * 100)
-    with pytest.raises(ValueError, match="changed while it was read.*backup_paths"):
+    with pytest.raises(ValueError, match=r"changed while it was read.*backup_paths"):
         copied(volume, CHANGES[change])
 
 

@@ -70,7 +70,7 @@ def test_only_the_grant_superuser_makes_a_superuser_and_that_is_audited(fleet, t
     with FleetClient(fleet.hosts, load_profile(profile)) as dana:
         assert not dana.call("fleet.apply", retry_s=60, specs=[database]).get("refusals")
         for changed in ({"session": Session("shop.db", is_admin=True)}, {"command": ("true",)}, {"environment": (("A", "b"),)}):
-            with pytest.raises(AdminError, match="only `loggos fleet exec`|--op superuser"):
+            with pytest.raises(AdminError, match=r"only `loggos fleet exec`|--op superuser"):
                 dana.call("fleet.apply", retry_s=60, specs=[replace(database, **changed)])
         with pytest.raises(AdminError, match="declares no role 'postgres'"):
             dana.call("db.session", retry_s=60, name="shop.db", id="0" * 8, role="postgres")
