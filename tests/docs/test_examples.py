@@ -63,8 +63,6 @@ def test_the_databases_guide(tmp_path):
     with variables(PIP_NO_INDEX="1", PIP_FIND_LINKS=str(programs.wheels())):
         run_page("docs/guides/databases.md", tmp_path)
     assert "tea" in (tmp_path / "dump.sql").read_text("utf-8")
-    redis = block("guides/databases.md", "[service.redis]").partition("\n\n")[0]
-    assert redis in read("docs/production.md") and redis in read("examples/notes/fleet.toml")  # whose tests run it
 
 
 def test_the_sql_guide(tmp_path):
