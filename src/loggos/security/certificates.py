@@ -70,7 +70,7 @@ def issue_certificate(authority: Authority, node: int, hosts: Iterable[str], now
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
-        .add_extension(x509.SubjectAlternativeName([_alternative_name(host) for host in dict.fromkeys(hosts)]), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(issuer_key, hashes.SHA256())
     )
     return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
@@ -92,6 +92,9 @@ def issue_derived_certificate(seed: bytes, hosts: Iterable[str]) -> str:
     """Return a fresh private key and its certificate from `derived_authority(seed)` as PEM. It does not expire."""
     issuer_key = _derived_key(seed)
     key = ec.generate_private_key(ec.SECP256R1())
+    names = [_alternative_name(host) for host in dict.fromkeys(hosts)]
+    # Before version 15, libpq looks for an IP address only among the DNS names.
+    names += [x509.DNSName(str(name.value)) for name in names if isinstance(name.value, ipaddress.IPv4Address)]
     certificate = (
         _builder(_name("Loggos database"), _name(_DERIVED_NAME), key, AUTHORITY_VALID_FROM, _NO_EXPIRY)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
