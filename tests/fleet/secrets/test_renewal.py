@@ -13,8 +13,9 @@ from loggos.app.services.fleet import FleetNodeService
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.fleet.surroundings import Outdated, Surroundings
-from loggos.fleet.workloads import READY_TCP, Kind, SecretRef
+from loggos.fleet.workloads import READY_TCP, Kind, Postgres, SecretRef, VolumeSpec
 from loggos.node import ports
+from loggos.operations.workloads.renewal import is_replaced_unnoticed
 from tests.chaos.services import add_data_services
 from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet, service
 from tests.interop.cluster import HOST, Cluster
@@ -49,6 +50,12 @@ WEB = service(
 def test_what_outdates_a_task(launched, reason):
     present = Surroundings("a:1", ("10.0.0.1",), ("b:1", "c:1"), ("old", "next"))
     assert replace(present, **launched).outdated_by(present) is reason
+
+
+def test_another_nodes_move_restarts_no_database():
+    spec = service("db", "true", count=3, volumes=(VolumeSpec("data", 256),))
+    assert is_replaced_unnoticed(spec)
+    assert not is_replaced_unnoticed(replace(spec, postgres=Postgres()))
 
 
 def get(proxy, path):

@@ -199,9 +199,15 @@ class TaskRenewal:
             return False
         spec = revision.spec
         if reason is Outdated.MEMBERS:  # it still reaches its own node, so this is not worth an interruption
-            has_one_writer = managed_of(spec).is_database or (spec.volumes and spec.count == 1)
-            return not (spec.is_exclusive or spec.port or managed_of(spec).has_node_port or has_one_writer)
+            return is_replaced_unnoticed(spec)
         return reason is not Outdated.UNSECURED or spec.name in BUILT_IN or self._is_securing or self._agent.access.is_enforced
+
+
+def is_replaced_unnoticed(spec: WorkloadSpec) -> bool:
+    """Return whether a service keeps serving while its replicas are replaced. A database's switchover ends its connections."""
+    managed = managed_of(spec)
+    has_one_writer = managed.is_database or (spec.volumes and spec.count == 1)
+    return not (spec.is_exclusive or spec.port or managed.has_node_port or has_one_writer)
 
 
 def _name(task: Task) -> str:
