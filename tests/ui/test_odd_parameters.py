@@ -78,8 +78,8 @@ def test_every_page_is_listed():
 @pytest.mark.parametrize("address", PAGES.split())
 def test_a_page(http, client, address):
     url = httpx.URL(address.format(session=hex(client.session_id)))
-    needs_users = url.path.startswith("/users")
-    assert ("data-failure" in http.get(url).raise_for_status().text) == needs_users
+    is_absent = url.path.startswith(("/users", "/databases/show"))  # the cluster has neither users nor a database
+    assert ("data-failure" in http.get(url).raise_for_status().text) == is_absent
     assert failures(lambda values: http.get(url.path, params=values), {"search": "", "page": "", **url.params}) == []
 
 

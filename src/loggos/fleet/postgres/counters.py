@@ -114,7 +114,7 @@ class CounterReader:
         try:
             psql = self._psql = self._psql or self._connect()
             assert psql.stdin is not None and psql.stdout is not None
-            print(f"{text};\n\\echo {_END}", file=psql.stdin, flush=True)
+            print(f"{text};\n\\warn {_END}", file=psql.stdin, flush=True)  # \echo would stay in a buffer
             while (line := psql.stdout.readline()) not in ("", f"{_END}\n"):
                 lines.append(line)
         except OSError as error:

@@ -120,7 +120,7 @@ class Writer:
         try:
             attempt.set_result(self._work(counters, now_s, must_write=not is_idle or now_s - self._wrote_s >= WRITE_S))
         except DatabaseError as error:
-            reason = str(error).rpartition("FATAL: ")[2].rpartition("ERROR: ")[2]
+            reason = str(error).rpartition("FATAL: ")[2].rpartition("ERROR: ")[2].rpartition("psql: error: ")[2]
             remedy = f"Loggos repairs the login within seconds. If this lasts, see `loggos fleet logs {name}`"
             attempt.set_result(evidence.unusable(name, f"A test with its login has failed: {reason}", remedy))
 

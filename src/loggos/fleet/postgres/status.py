@@ -19,7 +19,8 @@ from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY
 from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus
 from loggos.fleet.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
 from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
-from loggos.fleet.table_rows import RolloutState, Task, TaskState, Workload
+from loggos.fleet.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
+from loggos.fleet.table_rows import RolloutState, Task, TaskState, VolumeState, Workload
 from loggos.fleet.volume_rules import why_waiting
 
 if TYPE_CHECKING:
@@ -85,6 +86,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
     scope = _Scope(tree, name)
     replicas = {task.number for task in fleet.open_tasks_of(name)} | set(range(0 if workload.is_stopped else workload.replicas))
     specs = (fleet.spec_of(each) for each in fleet.workloads if not each.is_stopped)
+    volumes = [each.id for each in fleet.volumes_of(name) if each.state is VolumeState.CREATED]
     found = DatabaseView(
         name=name,
         state="",
@@ -94,6 +96,7 @@ def view(fleet: FleetTables, tree: Znodes, workload: Workload, wall_ms: int = 0)
         used_by=tuple(sorted(spec.name for spec in specs if name in spec.uses and not spec.is_temporary)),
         waiting=tuple(why_waiting(fleet, workload)),
         warnings=tuple(map(str, _decoded(tree, f"{namespace_of(name)}/{WARNINGS_ZNODE}", list))),
+        upgrade=_decoded(tree, f"{namespace_of(name)}/{UPGRADE_ZNODE}", Upgrade).within(volumes).notice(name),
     )
     state = _state(found, workload, scope)
     found = replace(found, state=state, failover_obstacle=_failover_obstacle(found, scope) if state == "down" else "")
@@ -218,6 +221,9 @@ def troubles(view: DatabaseView) -> Iterator[Trouble]:
     if view.archive.failure and view.state != "stopped":
         remedy = f"WAL that is not archived fills the volume, and cannot be restored. {remedy}"
         yield Trouble("database_archive_failing", f"The archive of database {name} is failing", view.archive.failure, remedy)
+    elif view.archive.damage and view.state != "stopped" and all(each.kind != DAMAGED for each in view.problems):
+        remedy = f"No instance reports such pages at present. The next base backup replaces it. {remedy}"
+        yield Trouble("database_archive_failing", f"The archive of database {name} is damaged", view.archive.damage, remedy)
 
 
 def _lags(view: DatabaseView) -> Iterator[str]:
