@@ -70,7 +70,7 @@ def issue_certificate(authority: Authority, node: int, hosts: Iterable[str], now
         .add_extension(_key_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
-        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(x509.SubjectAlternativeName([_alternative_name(host) for host in dict.fromkeys(hosts)]), critical=False)
         .sign(issuer_key, hashes.SHA256())
     )
     return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
@@ -98,7 +98,7 @@ def issue_derived_certificate(seed: bytes, hosts: Iterable[str]) -> str:
     certificate = (
         _builder(_name("Loggos database"), _name(_DERIVED_NAME), key, AUTHORITY_VALID_FROM, _NO_EXPIRY)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
-        .add_extension(x509.SubjectAlternativeName([_alternative_name(host) for host in dict.fromkeys(hosts)]), critical=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(issuer_key, hashes.SHA256())
     )
     return _key_pem(key) + certificate.public_bytes(serialization.Encoding.PEM).decode()
