@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -22,7 +23,7 @@ from msgspec.structs import replace
 from loggos.fleet.managed.views import Finding
 from loggos.fleet.postgres.archive_status import utc_text
 from loggos.fleet.postgres.evidence import DAMAGED, Counters
-from loggos.fleet.postgres.programs import DatabaseError, run
+from loggos.fleet.postgres.programs import DatabaseError
 
 if TYPE_CHECKING:
     from loggos.fleet.postgres.instance import Instance
@@ -32,6 +33,7 @@ CHECK_SHARE: Final = 0.1  # of the time that checks may take
 NAMED_MAX: Final = 5
 _PAGE_BYTES: Final = 8_192
 _RELATION_FILE: Final = re.compile(r"\d+(_fsm|_vm)?(\.\d+)?")
+_OPTIONS: Final = "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"
 _POSITION: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END"
 _RELATION: Final = """
 SELECT pg_describe_object('pg_class'::regclass, oid, 0) FROM pg_class
@@ -119,14 +121,14 @@ def damaged_files(instance: Instance) -> list[str]:
     """Check all pages of a running instance, and return the files with damaged ones. Raises DatabaseError or OSError."""
     # Without WAL, a base backup waits for the archiving of its last segment, which a standby cannot bring about.
     wal = "fetch" if (instance.data / "standby.signal").exists() else "none"
-    options = ("--pgdata=-", "--format=tar", f"--wal-method={wal}", "--checkpoint=fast", "--no-manifest", "--no-password")
-    files = []
-    try:
-        discard = ("/bin/sh", "-c", f'exec "$@" > {os.devnull}', "sh")
-        run([*discard, instance.bin / "pg_basebackup", *options], "", instance.server.libpq("postgres"))
-    except DatabaseError as error:
-        if not (files := re.findall(r"\./((?:base/\d+|global)/\d[\w.]*)", str(error))):
-            raise
+    target = ("--target=blackhole",) if instance.server.version >= 15 else ("--pgdata=-", "--format=tar")
+    command = [str(instance.bin / "pg_basebackup"), *target, f"--wal-method={wal}", "--checkpoint=fast", "--no-manifest", "-w"]
+    variables = instance.server.libpq("postgres") | {"PGOPTIONS": _OPTIONS}
+    done = subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False)
+    output = done.stderr.decode(errors="replace")
+    files = re.findall(r'checksum verification failed in file "(?:\./)?(.*?)"', output)
+    if done.returncode and not files:
+        raise DatabaseError(f"the page checksums cannot be verified: {' '.join(output.split())}")
     # pg_basebackup skips a page that claims to be newer than the backup, as one with a damaged header does.
     paths = (*instance.data.glob("base/[0-9]*/*"), *instance.data.glob("global/*"))
     claims = {path: _highest_position(path) for path in paths if _RELATION_FILE.fullmatch(path.name)}
