@@ -13,6 +13,7 @@ SUMMARY_SECONDS = float(os.environ.get("SUMMARY_SECONDS", "30"))
 CELERY_TASK_ACKS_LATE = True
 CELERY_TASK_REJECT_ON_WORKER_LOST = True
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
+CELERY_BROKER_CHANNEL_ERROR_RETRY = True  # a worker outlasts an error from a Redis that has lost its standbys
 CELERY_BROKER_TRANSPORT_OPTIONS = {"visibility_timeout": SUMMARY_SECONDS + 90}
 
 INSTALLED_APPS = [

@@ -66,7 +66,8 @@ def login_references(prefix: str, spec: WorkloadSpec, *, is_only: bool) -> list[
     """Return the variables with its URL and that URL's parts."""
     url = f"redis://default:$({prefix}_PASSWORD)@{workload_name(spec)}:{REDIS_PORT}/0"
     values = {f"{prefix}_USER": "default", f"{prefix}_URL": url} | ({"REDIS_URL": url} if is_only else {})
-    return [_password(spec, f"{prefix}_PASSWORD"), *({"name": name, "value": value} for name, value in values.items())]
+    plain: list[Manifest] = [{"name": name, "value": value} for name, value in values.items()]
+    return [_password(spec, f"{prefix}_PASSWORD"), *plain]
 
 
 def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:

@@ -26,6 +26,7 @@ logger = logging.getLogger("loggos.redis")
 STEP_S: Final = 0.2
 CATCH_UP_S: Final = 20.0  # for which a primary that hands over waits for a standby
 STOP_S: Final = 20.0
+_GUARD: Final = "min-replicas-to-write"
 _RELAY_S: Final = 0.3  # after which a relay checks the primary again before it passes a connection on
 
 
@@ -191,16 +192,20 @@ class Replica:
 
     async def _set(self, name: str, value: object) -> None:
         if self._applied.get(name) != value:
+            self._applied[name] = None  # unknown, if the call fails
             await self.server.connection.call("CONFIG", "SET", name, value)
             self._applied[name] = value
 
     async def _fence(self) -> None:
         """Reject all writes, and make the clients connect again, which they do through the stable address."""
         self._serves_until_s = -inf
-        if self._applied.get("min-replicas-to-write", FENCED) != FENCED:
-            await self._set("min-replicas-to-write", FENCED)
-            for user in (*self.report.users, "default"):
-                await self.server.connection.call("CLIENT", "KILL", "USER", user)
+        if self._applied.get(_GUARD, FENCED) != FENCED:
+            await asyncio.sleep(_RELAY_S)
+            # In one transaction, so that no client sees the error, which most would not retry.
+            kills = [("CLIENT", "KILL", "USER", user) for user in (*self.report.users, "default")]
+            for command in (("MULTI",), ("CONFIG", "SET", _GUARD, FENCED), *kills, ("EXEC",)):
+                await self.server.connection.call(*command)
+            self._applied[_GUARD] = FENCED
 
     async def _observe(self) -> None:
         try:
@@ -227,14 +232,16 @@ class Replica:
         agreed_s = (asked_s for asked_s, each in self._peers.values() if each in others and each.term == record.term)
         self._confirmed_s = max([self._confirmed_s, *agreed_s])
         until_s = self._confirmed_s + LEASE_S if report.needs_majority else inf
-        if monotonic() >= until_s or info["loading"] != "0":
-            await self._fence()
-            return
-        record.position = Position(record.term.epoch, int(info["master_repl_offset"]))
-        record.witnessed_ms = instance.revision_ms
-        await self._set("min-replicas-to-write", int(report.needs_majority))
+        is_confirmed = monotonic() < until_s and info["loading"] == "0"
+        if is_confirmed:
+            record.position = Position(record.term.epoch, int(info["master_repl_offset"]))
+            record.witnessed_ms = instance.revision_ms
         has_standby = any("state=online" in value and _lag_s(value) <= LEASE_S for value in info.values())
-        self._serves_until_s = until_s if has_standby or not report.needs_majority else -inf
+        if is_confirmed and (has_standby or not report.needs_majority):
+            await self._set(_GUARD, int(report.needs_majority))  # with which Redis also stops if this process hangs
+            self._serves_until_s = until_s
+        else:
+            await self._fence()
 
     async def _follow(self, info: dict[str, str]) -> None:
         report, record = self.report, self.volume.record
@@ -276,8 +283,6 @@ class Replica:
         """Have Sentinel promote a standby that has every write. The next step makes this one follow. Raises one of FAILURES."""
         if not self.report.leads or not any(each.is_standby for each in self._others):
             raise RedisError("this instance is not a primary with a standby")
-        self._serves_until_s = -inf
-        await asyncio.sleep(_RELAY_S)
         await self._fence()
         record = self.volume.record
         term = record.term
