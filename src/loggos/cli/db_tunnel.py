@@ -81,6 +81,7 @@ class _Entrance:
         self._ca_file = ca_file
         self._announce = announce
         listener.setblocking(False)
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # which its connections inherit
 
     def serve(self, api: FleetClient, name: str, role: str) -> str:
         """Carry connections through one session, and return why it has ended. Raises AdminError if it is refused."""
@@ -94,7 +95,7 @@ class _Entrance:
                 session.open("db.session", role=role, is_tunnel=True)
                 is_accepted = True
                 return f"its task has ended with code {session.follow(waits_for_node=False)}"
-            except LoggosError as error:
+            except (LoggosError, OSError) as error:
                 if isinstance(error, AdminError) and not is_accepted:
                     raise
                 return str(error)
@@ -130,7 +131,8 @@ class _Entrance:
 
     async def _accept(self, near: Tunnel) -> None:
         free = asyncio.Semaphore(CONNECTIONS_MAX)
-        while await free.acquire():
-            client, _ = await asyncio.get_running_loop().sock_accept(self._listener)
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            near.open(partial(asyncio.open_connection, sock=client)).add_done_callback(lambda _: free.release())
+        while True:
+            with suppress(ConnectionAbortedError):  # the client has given up waiting
+                client, _ = await asyncio.get_running_loop().sock_accept(self._listener)
+                await free.acquire()
+                near.open(partial(asyncio.open_connection, sock=client)).add_done_callback(lambda _: free.release())

@@ -113,3 +113,25 @@ def test_redis_is_backed_up_by_its_command_and_restored(tmp_path):
         fleet.cli("volume", "restore", "redis/0", "--yes")
         wait_for(lambda: fleet.ready("redis")[0]["id"] != before["id"])
         assert redis(fleet, "get", "key") == "only in memory"
+
+
+BUSY = """
+[service.diary]
+command = "cd $LOGGOS_VOLUME_DATA; while sleep 0.01; do date +%N > live; done"
+code = false
+cpu = 0.01
+volumes.data = { backup = "cp $LOGGOS_VOLUME_DATA/live $LOGGOS_VOLUME_DATA/dump", backup_paths = ["dump"] }
+"""
+
+
+@pytest.mark.process
+def test_a_busy_volume_is_complete_by_the_file_that_its_command_writes(tmp_path):
+    with running(tmp_path / "data", **PASSPHRASE) as fleet:
+        (tmp_path / "fleet.toml").write_text(BUSY)
+        fleet.cli("fleet", "apply", cwd=tmp_path)
+        assert not json.loads(fleet.cli("backup", str(tmp_path / "backups"), "--json").stdout).get("warnings")
+        (tmp_path / "fleet.toml").write_text(BUSY.replace('["dump"]', '["absent"]'))
+        fleet.cli("fleet", "apply", cwd=tmp_path)
+        done = fleet.cli("backup", str(tmp_path / "backups"), "--json", check=False)
+        assert done.returncode == 1 and "'absent' of backup_paths" in json.loads(done.stdout)["warnings"][0]
+        fleet.cli("volume", "restore", "diary/0", "--yes")  # from the earlier copy

@@ -22,6 +22,8 @@ from loggos.fleet.applications import prefix_of
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.commands import Apply, Stop
 from loggos.fleet.controller.step import describe_exit
+from loggos.fleet.fleet_file.key import Heir
+from loggos.fleet.fleet_file.keys import inherited
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_WAIT_S
 from loggos.fleet.spec_levels import CAPACITY_LEVEL, SPEC_LEVEL
@@ -106,34 +108,20 @@ class _Relayed(msgspec.Struct, frozen=True):
 def session_spec(spec: WorkloadSpec, request: OpenSession) -> WorkloadSpec:
     """Return a task that has the environment of `spec`, but none of its routes, schedule, lease or fixed port."""
     memory_mib = request.memory_mib or (CLIENT_MEMORY_MIB if is_database(spec) else spec.resources.memory_mib)
-    return WorkloadSpec(
+    task = WorkloadSpec(
         request.task_name,
         Kind.TASK,
         request.command or SHELL,
         replace(spec.resources, cpu_milli=min(spec.resources.cpu_milli, CPU_MILLI_MAX), memory_mib=memory_mib),
         replace(spec.timing, stop_ms=min(spec.timing.stop_ms, STOP_MS_MAX), run_ms=0, drain_ms=0),
         count=1,
-        code=spec.code,
-        image=spec.image,
-        build=spec.build,
-        application=spec.application,
-        environment=spec.environment,
-        secrets=spec.secrets,
-        roles=spec.roles,
-        uses=(spec.name,) if is_database(spec) else spec.uses,
-        used_roles=spec.used_roles,
-        bucket=spec.bucket,
-        bucket_url=spec.bucket_url,
-        may_submit=spec.may_submit,
-        is_run_as_submitter=spec.is_run_as_submitter,
         needs_port=spec.kind is Kind.SERVICE or spec.needs_port or bool(spec.port),
-        queue=spec.queue,
         priority=min(spec.priority, 0),
-        constraints=spec.constraints,
-        tolerates=spec.tolerates,
         is_temporary=True,
         session=Session(spec.name, request.window or (), request.term),
     )
+    task = inherited(task, spec, Heir.SESSION)
+    return replace(task, uses=(spec.name,)) if is_database(spec) else task
 
 
 def database_session_spec(database: WorkloadSpec, request: OpenDatabaseSession) -> WorkloadSpec:
