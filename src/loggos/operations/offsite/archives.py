@@ -35,7 +35,7 @@ def latest_backup(repository: Repository, progress: Progress = no_progress) -> t
     An interim backup is chosen only after the data that it adds has been read, so it cannot spoil a restore.
     """
     regular = repository.existing_names()[-1]
-    warnings = []
+    warnings: list[str] = []
     shared: set[str] = set()
     later = [name for name in reversed(repository.all_names()) if name > regular]
     with suppress(BackupError):
@@ -75,6 +75,7 @@ class StoredArchive:
         self.last_segment = ""
         self.until_ms = 0
         self.following: dict[TailFile, int] = {}
+        self.known_ms: dict[str, int] = {}  # what the cluster had recorded as `Shipped.safe_ms`, by segment
         self._files = files
         self._repository = repository
         found = {path[1:]: node for path, node in files.walk(files.inode(f"/{bucket}"), "")}
@@ -128,12 +129,13 @@ class StoredArchive:
                 until_ms = content[0]
                 waiting.append((f"{self.generation}/{key}", content[1]))
             elif name.isalnum():
-                until_ms = max(self.until_ms, self.inodes[f"{self.generation}/{key}"].modified_ms)
+                # The time of archiving is later than the segment's last commit if the archiving was behind.
+                until_ms = self.known_ms.get(name) or self.inodes[f"{self.generation}/{key}"].modified_ms
             if name.isalnum():
-                yield from waiting
-                waiting = []
                 self.last_segment = name
                 self.until_ms = until_ms or self.until_ms
+                yield from waiting
+                waiting = []
         if (newest := max(segments_in({*own, *later}), default="")) > self.last_segment:
             self.gap = (
                 f"the WAL of {self.database} has a gap between {self.last_segment or 'its base backup'} and {newest}: {reason}"
@@ -166,6 +168,8 @@ def read_archives(repository: Repository, manifest: Manifest, *, with_tail: bool
     own = {file: size for file, size in later.items() if any(file.cluster_id == each.cluster_id for each in progresses)}
     for archive in archives.values():
         archive.following = {file: size for file, size in own.items() if file.folder == archive.folder}
+        records = (shipped for each in progresses for shipped in each.databases.values() if shipped.folder == archive.folder)
+        archive.known_ms = {shipped.segment: shipped.safe_ms for shipped in records}
     warnings = []
     if {file.folder for file in own}.difference(*(each.folders for each in archives.values())):
         warnings.append(f"the commits of a database that was created, recovered or upgraded after {manifest.name} are left out")

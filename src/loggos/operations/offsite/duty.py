@@ -107,6 +107,7 @@ class _Worker:
         self._stored = Progress()
         self._version = 0
         self._changed_s = time.monotonic()
+        self._settled_s = self._changed_s  # the last time at which no task was waiting for a node
         self._postponed_s: dict[Task, float] = {}
 
     def serves(self, setting: Setting | None) -> bool:
@@ -131,6 +132,7 @@ class _Worker:
         if progress.node != context.node:
             self.stop()
             if progress.running and unchanged_s < max(context.scaled(_CLAIM_S), _CLAIM_S_MIN):
+                self._settled_s = time.monotonic()
                 return
         patience_s = {Task.SHIP: _SHIP_PATIENCE_S, Task.INTERIM: self._schedule.stall_ms / 1000}
         ended = {task: report for task, each in self.processes.items() if (report := each.report(patience_s[task]))}
@@ -168,12 +170,20 @@ class _Worker:
 
     def _due(self, survey: Survey, progress: Progress, now_ms: int) -> list[Task]:
         context = self._context
-        statuses = (each.value for each in context.settings(STATUS) if each.name == self._setting.name)
-        checks = [msgspec.convert(value, Status, str_keys=True).checks for value in statuses]
-        if self._setting.error or not checks or context.node not in checks[0] or checks[0][context.node].error:
-            return []
+        now_s = time.monotonic()
         due = due_tasks(survey, progress, self._schedule.location, now_ms, context.scaled(HOUR_MS))
-        return [task for task in due if task not in self.processes and time.monotonic() >= self._postponed_s.get(task, 0)]
+        if not due:
+            self._settled_s = now_s
+        # A check may be a day old, so a node whose check has failed still does what no other node begins.
+        is_left = now_s - self._settled_s > max(context.scaled(_CLAIM_S), _CLAIM_S_MIN)
+        if self._setting.error or not (self._has_passed_check() or is_left):
+            return []
+        return [task for task in due if task not in self.processes and now_s >= self._postponed_s.get(task, 0)]
+
+    def _has_passed_check(self) -> bool:
+        rows = (each.value for each in self._context.settings(STATUS) if each.name == self._setting.name)
+        checks = (msgspec.convert(value, Status, str_keys=True).checks.get(self._context.node) for value in rows)
+        return any(check is not None and not check.error for check in checks)
 
     def _recorded(self, progress: Progress, task: Task, report: Report, now_ms: int) -> Progress:
         context = self._context

@@ -56,7 +56,7 @@ def replay_path(keys: Collection[str], first: str, read: Read) -> list[str]:
         if timeline in (forks := _forks(read(key))):
             ends = forks
             target = later
-    path = []
+    path: list[str] = []
     at = min(position(first), ends.get(timeline, position(first)))
     while True:
         owner = min((each for each, end in ends.items() if at < end and each >= timeline), default=target)

@@ -55,7 +55,7 @@ class TailRestore:
             done_bytes = 0
             total_bytes = sum(archive.following.values())
             for key, content in archive.tail():
-                _add_file(files, directory, [bucket, *key.split("/")], content, model)
+                _add_file(files, directory, [bucket, *key.split("/")], content, replace(model, modified_ms=archive.until_ms))
                 done_bytes += len(content)
                 self._progress(f"restoring the WAL of {archive.database}", done_bytes, total_bytes)
             if archive.until_ms:
@@ -67,7 +67,7 @@ class TailRestore:
 
 
 def _add_file(files: FilesStateMachine, directory: Path, names: list[str], content: bytes, model: File) -> None:
-    """Create a file with a block of its own, and the owner and permissions of `model`."""
+    """Create a file with a block of its own, and the owner, permissions and time of `model`."""
     piece = block_format.IoSizes().pack_piece
     block = Block(files.ids.next(), piece, model.replication, (), len(content), is_sealed=True)
     stored = block_format.encode(block.id, piece, 0, [content], lambda size: memoryview(bytearray(size)))

@@ -1,0 +1,116 @@
+"""Which WAL can be replayed, what is due, and what a disaster would lose."""
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.fleet.postgres.archive import SEGMENT_BYTES
+from loggos.operations.backup.schedule import HOUR_MS, Failure
+from loggos.operations.backup.state_machine import BackupRow
+from loggos.operations.offsite.duty import merged
+from loggos.operations.offsite.job import Report
+from loggos.operations.offsite.replay import key_of, recovery_path, replay_path
+from loggos.operations.offsite.status import Progress, Shipped, Source, Survey, Task, due_tasks, losses, problems, safe_ms
+from tests.operations.offsite.kit import backup_info, history, segment
+
+HISTORY = "00000002.history"
+NOW_MS = 100 * HOUR_MS
+SOURCE = Source("db", "/postgres.db/1", folder=7, revision=1, newest=segment(5), wal_files=5, lsn=6 * SEGMENT_BYTES + 96)
+SHIPPED = Shipped(7, 1, SOURCE.chance, segment(5), NOW_MS - 42_000)
+
+
+def names(text):
+    return [HISTORY if each == "h" else segment(int(each[2:]), int(each[0])) for each in text.split()]
+
+
+@pytest.mark.parametrize(
+    ("archived", "first", "expected"),
+    [
+        ("1:255 1:256 1:257", "1:255", "1:255 1:256 1:257"),
+        ("1:254 1:255 1:257", "1:254", "1:254 1:255"),
+        ("1:255 h 2:256 2:257", "1:255", "1:255 h 2:256 2:257"),
+        ("1:255 1:256 1:257 h 2:256", "1:255", "1:255 h 2:256"),  # a deposed primary has archived more
+        ("1:255 1:256 1:257 h 2:256", "1:257", "h 2:256"),  # and that was shipped
+        ("1:255 1:256 h", "1:255", "1:255 1:256"),  # the later timeline has archived nothing
+        ("1:255 2:256", "1:255", "1:255"),  # its history is missing
+        ("1:255 h 2:257", "1:255", "1:255"),  # or its first segment
+    ],
+)
+def test_a_replay_follows_the_forks_and_stops_at_a_gap(archived, first, expected):
+    assert replay_path(set(map(key_of, names(archived))), *names(first), lambda key: history(256)) == names(expected)
+
+
+def test_a_base_backup_of_a_deposed_primary_gives_way_to_the_one_before():
+    files = dict.fromkeys(map(key_of, names("1:255 1:256 1:257 h 2:256")), history(256))
+    files["base/2/backup.info"] = backup_info(segment(257))
+    assert recovery_path(files, files.get) == []
+    files["base/1/backup.info"] = backup_info(segment(255))
+    files["base/3/backup.info"] = b"status=STARTED\n"
+    assert recovery_path(files, files.get) == names("1:255 h 2:256")
+
+
+def state(source=SOURCE, shipped=SHIPPED, age_ms=0, files=0, is_drilling=False, **fields):
+    survey = Survey([source], [BackupRow("b", "store", NOW_MS - age_ms, is_complete=True)], files, is_drilling)
+    return survey, Progress(databases={"db": shipped} if shipped else {}, **fields), "store", NOW_MS
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        (state(age_ms=50 * HOUR_MS), []),
+        (state(replace(SOURCE, newest=segment(6))), [Task.SHIP]),
+        (state(files=1, age_ms=HOUR_MS - 1), []),
+        (state(files=1, age_ms=HOUR_MS), [Task.INTERIM]),
+        (state(files=1, age_ms=HOUR_MS, is_drilling=True), []),
+        (state(shipped=None), [Task.INTERIM]),
+        (state(replace(SOURCE, folder=8, newest=segment(6))), [Task.INTERIM]),
+        (state(replace(SOURCE, revision=2, newest=segment(6))), [Task.SHIP, Task.INTERIM]),
+        (state(replace(SOURCE, newest=segment(7)), replace(SHIPPED, gap_at=5)), []),
+        (state(replace(SOURCE, newest=segment(7), wal_files=6), replace(SHIPPED, gap_at=5)), [Task.SHIP]),
+        (state(replace(SOURCE, newest=segment(7), base_bytes=1), replace(SHIPPED, gap_at=5)), [Task.INTERIM]),
+        (state(shipped=None, failures={Task.INTERIM: Failure("full", NOW_MS, NOW_MS + 1)}), []),
+        (state(failures={Task.SHIP: Failure("full", NOW_MS, NOW_MS)}), [Task.SHIP]),
+    ],
+)
+def test_what_is_due(given, expected):
+    assert due_tasks(*given, HOUR_MS) == expected
+
+
+def test_nothing_follows_before_the_first_backup():
+    survey, *rest = state(shipped=None)
+    assert due_tasks(replace(survey, backups=[BackupRow("b", "store", 0, expires_ms=1)]), *rest, HOUR_MS) == []
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        (state(), "nothing"),
+        (state(replace(SOURCE, lsn=SOURCE.lsn + 8)), "42 s of commits"),
+        (state(replace(SOURCE, lsn=0), replace(SHIPPED, safe_ms=0)), "unknown"),
+        (state(replace(SOURCE, folder=8)), "unknown"),
+        (state(shipped=None), "unknown"),
+        (state(rival="b2"), "unknown"),
+    ],
+)
+def test_only_evidence_shows_that_nothing_would_be_lost(given, expected):
+    assert [each.text for each in losses(*given)] == [expected]
+
+
+def test_a_segment_that_was_archived_late_is_safe_only_up_to_when_it_was_written():
+    samples = {0: 9, 5 * SEGMENT_BYTES + 900: 1, 6 * SEGMENT_BYTES + 900: 2}
+    assert [safe_ms(samples, segment(at)) for at in (4, 5, 6)] == [0, 1, 2]
+
+
+def test_a_failure_is_a_problem_that_names_the_loss():
+    assert not list(problems(*state()))
+    failures = {Task.SHIP: Failure("cannot write", NOW_MS, NOW_MS, node=2)}
+    [found] = problems(*state(replace(SOURCE, lsn=2 * SOURCE.lsn), failures=failures))
+    assert found.cause == "on node 2: cannot write. What a disaster would lose: db: 42 s of commits"
+
+
+def test_a_task_that_ends_late_undoes_nothing():
+    progress = state()[1]
+    late = lambda **fields: Report(Progress(databases={"db": replace(SHIPPED, **fields)}))
+    after = merged(progress, Task.INTERIM, late(segment=segment(3), safe_ms=1, revision=2))
+    assert after.databases == {"db": replace(SHIPPED, revision=2)}
+    assert merged(after, Task.SHIP, late(segment=segment(6))).databases["db"].revision == 2
+    assert merged(after, Task.SHIP, late(folder=6, segment=segment(9))) == after
