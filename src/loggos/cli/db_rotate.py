@@ -52,7 +52,7 @@ def rotate(
             if view.step != step:
                 step, step_s = view.step, time.monotonic()
             line = _progress(view, is_explained=step == "restarting" or time.monotonic() - step_s > PATIENCE_S)
-            if line != shown and view.round == number and not options.as_json:
+            if not shown.startswith(line) and view.round == number and not options.as_json:
                 print(shown := line, flush=True)
             time.sleep(POLL_S)
     if options.as_json:

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from tests.fleet.postgres.kit import apply, needs_postgres, query, url_of
-from tests.fleet.postgres.test_recovery import explained, logs, refusal
+from tests.fleet.postgres.test_recovery import explained, refusal
 from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
 
@@ -65,6 +65,11 @@ def rotation(fleet):
     return fleet.call("db.rotation", name="shop.db")
 
 
+def output(fleet):
+    """Return what the writer's replicas have printed, including those that have ended."""
+    return "".join(fleet.cli("fleet", "logs", "shop.web", "--task", str(task["id"])).stdout for task in fleet.tasks("shop.web"))
+
+
 def instances(fleet):
     return {task["id"] for task in fleet.tasks("shop.db", "ready")}
 
@@ -85,7 +90,7 @@ def test_roles_are_reconciled_and_rotated(tmp_path):
 
         fleet.cli("fleet", "start", "shop.hold", "--detach")
         wait_for(lambda: any(task["pid"] for task in fleet.tasks("shop.hold")), "the batch task")
-        print(fleet.cli("db", "rotate", "shop.db", "--detach").stdout)
+        fleet.cli("db", "rotate", "shop.db", "--detach")
         wait_for(lambda: (found := rotation(fleet)["waits_for"]) and all("batch task" in each for each in found), poll_s=0.5)
         assert "of shop.hold" in refusal(fleet, "db", "rotate", "shop.db", "--timeout", "1")
         assert "being rotated" in fleet.cli("db", "show", "shop.db").stdout and all(map(works, first))
@@ -97,8 +102,9 @@ def test_roles_are_reconciled_and_rotated(tmp_path):
         apply(fleet, tmp_path, SHOP)
 
         second = url_of(fleet)
-        print(fleet.cli("db", "rotate", "shop.db").stdout, fleet.cli("fleet", "show", "shop.db").stdout)
-        written = logs(fleet, "shop.web")
+        assert "are rotated" in fleet.cli("db", "rotate", "shop.db").stdout
+        assert "rotated its credentials" in [each["what"] for each in fleet.call("fleet.show", name="shop.db")["changes"]]
+        written = output(fleet)
         assert "started as app_a" in written and "started as app_b" in written and "request failed" not in written
         assert works(second) is False and query(url_of(fleet, "shop.reports"), "SELECT count(*) > 0 FROM t") == [(True,)]
         assert psql(fleet, INTERNAL, "--admin") != internal and instances(fleet) == started
@@ -121,9 +127,9 @@ def test_a_rotation_outlasts_a_switchover_and_the_standbys_follow_it(tmp_path):
         apply(fleet, tmp_path, f"{SHOP}replicas = 3")
         await_ready(fleet)
         first, started = url_of(fleet), instances(fleet)
-        failures = logs(fleet, "shop.web").count("request failed")
+        failures = output(fleet).count("request failed")
         assert not fleet.cli("db", "rotate", "shop.db").stderr
-        assert logs(fleet, "shop.web").count("request failed") == failures
+        assert output(fleet).count("request failed") == failures
         second = url_of(fleet)
         assert urlsplit(second).password != urlsplit(first).password
 

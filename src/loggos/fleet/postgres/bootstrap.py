@@ -7,6 +7,7 @@ import os
 import shutil
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -23,7 +24,7 @@ from loggos.fleet.postgres.modules import create_extensions, module_warnings, mo
 from loggos.fleet.postgres.names import DATABASE, OWNER, REPLICATOR, SUPERUSER, WARNINGS_ZNODE, archive_bucket
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.recovery import recover, running
-from loggos.fleet.postgres.roles import reconcile
+from loggos.fleet.postgres.roles import reconcile, reconcile_internal
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
@@ -73,6 +74,7 @@ def first_backup(instance: Instance, archive: Archive, directory: Path) -> dict[
     logger.warning("taking the first base backup of generation %d", int(instance.scope))
     with running(instance, directory, {}):  # So a generation that has accepted a commit can always be recovered.
         reconcile(instance.server, instance.logins)  # recovered data has the logins of another time, or another database
+        reconcile_internal(partial(instance.server.sql, database="postgres"), instance.logins.internal)
         # Not in single-user mode, where an extension gets an OID of the system's, so that pg_dump would omit it.
         failures = create_extensions(instance.server, instance.postgres.extensions)
         if required := {name: reason for name, reason in failures.items() if name in instance.added_modules}:

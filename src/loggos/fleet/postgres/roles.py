@@ -159,7 +159,7 @@ def _adoption(name: str, found: _Found, groups: Sequence[str]) -> Iterator[str]:
 def _repairs(logins: Logins, catalog: _Catalog) -> Iterator[str]:
     if catalog.is_closed:
         yield f"ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1"
-    kept = set()
+    kept: set[str] = set()
     for role in logins.roles:
         passwords = {role.name: None} | {login.user: login.password for login in role.accepted}
         attributes = (False, role.access == "replication") if role.access else (None, None)

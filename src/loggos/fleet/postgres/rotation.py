@@ -57,7 +57,7 @@ async def why_internal_stays(host: Host, name: str) -> str:
     for task in (each for each in machine.open_tasks_of(name) if each.holds_room):
         try:
             server = await DatabaseStep(host).server(task) if machine.is_visible(task) and task.ports else None
-            status = server and await asyncio.to_thread(server.api, "/patroni")
+            status = await asyncio.to_thread(server.api, "/patroni") if server else None
         except (LoggosError, OSError):
             status = None
         if not status:
