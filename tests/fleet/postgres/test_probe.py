@@ -1,0 +1,257 @@
+"""The probe, against a plain PostgreSQL."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from contextlib import closing, suppress
+from itertools import count
+from pathlib import Path
+
+import psycopg
+import pytest
+from msgspec.structs import replace
+
+from loggos.fleet.postgres import evidence
+from loggos.fleet.postgres.credentials import Credentials
+from loggos.fleet.postgres.logins import Logins
+from loggos.fleet.postgres.probe import ROUND_S, WRITE_S, Probe
+from loggos.fleet.postgres.programs import DatabaseError, installed_versions
+from loggos.fleet.postgres.server import Server
+from loggos.fleet.postgres.statements import normalised, slowest_statements, with_library
+from tests.fleet.postgres.kit import needs_postgres
+from tests.reserved_ports import free_ports
+from tests.waiting import wait_for
+
+pytestmark = needs_postgres
+PASSWORDS = {"postgres": "admin", "app": "owner"}
+
+
+class Plain:
+    """A PostgreSQL with what the probe needs of an instance. The probe's clock advances by a round with each check."""
+
+    name, replica, is_secured, logins = "shop.db", 0, True, Logins.first(PASSWORDS)
+
+    def __init__(self, folder, port, version):
+        self.volume, self.data, self.bin = folder, folder / "pgdata", installed_versions()[version]
+        self.server = Server("127.0.0.1", port, 0, str(folder / "ca.pem"), PASSWORDS, version)
+        self.clock = count(0, ROUND_S)
+        self.probe = self.last = None
+
+    def run(self, program, *arguments):
+        user = {"user": "nobody"} if os.geteuid() == 0 else {}
+        subprocess.run([self.bin / program, "-D", self.data, *arguments], check=True, cwd=self.volume, **user)
+
+    def create(self):
+        credentials = Credentials(b"seed")
+        files = {"ca.pem": credentials.authority(), "own.pem": credentials.certificate(["127.0.0.1"]), "password": "admin"}
+        for name, content in files.items():
+            (self.volume / name).write_text(content)
+            (self.volume / name).chmod(0o600)
+        for path in (self.volume, *self.volume.iterdir()) if os.geteuid() == 0 else ():
+            shutil.chown(path, "nobody")
+        self.run("initdb", "-Nk", "-Upostgres", "--auth=scram-sha-256", "--pwfile=password", "--locale=C", "--encoding=UTF8")
+        settings = {"port": self.server.port, "unix_socket_directories": "", "listen_addresses": "127.0.0.1", "fsync": "off"}
+        settings |= {"ssl": "on", "ssl_cert_file": "../own.pem", "ssl_key_file": "../own.pem", "autovacuum": "off"}
+        settings |= {"max_connections": 25, "max_prepared_transactions": 2, "autovacuum_freeze_max_age": 100_000}
+        with (self.data / "postgresql.conf").open("a") as file:
+            file.writelines(f"{name} = '{value}'\n" for name, value in with_library(settings, self.bin).items())
+        self.run("pg_ctl", "start", "--log=log")
+        self.server.sql("CREATE ROLE app LOGIN PASSWORD 'owner'; CREATE DATABASE app OWNER app", 60, "postgres")
+
+    def launch(self):
+        """Begin with a fresh probe, as a task does."""
+        if self.probe:
+            self.probe.reader.close()
+        self.probe = Probe(self, 1, ("127.0.0.1", self.server.port))
+
+    def admin(self, text):
+        return self.server.sql(f"SET default_transaction_read_only = off; SET synchronous_commit = local;\n{text}", 60)
+
+    def connect(self):
+        return psycopg.connect(host="127.0.0.1", port=self.server.port, user="app", password="owner", autocommit=True)
+
+    def until(self, *kinds, is_proven=True):
+        """Check until the report has exactly these problems, and return it."""
+
+        def check():
+            with suppress(DatabaseError):
+                report = self.probe.check(next(self.clock))
+                self.last = report
+                return (tuple(each.kind for each in report.findings), report.is_proven) == (kinds, is_proven) and report
+
+        try:
+            return wait_for(check, f"the problems {kinds}")
+        finally:
+            print(self.last)
+
+    def follow(self, remedy):
+        """Run the statement that a remedy names."""
+        self.admin(next(each for each in remedy.split("`")[1::2] if each.split()[0].isupper()))
+
+
+@pytest.fixture(scope="module", params=sorted(installed_versions()))
+def server(request):
+    with tempfile.TemporaryDirectory() as folder:
+        plain = Plain(Path(folder), free_ports(1)[0], request.param)
+        try:
+            plain.create()
+            yield plain
+        finally:
+            plain.run("pg_ctl", "stop", "--mode=immediate")
+
+
+@pytest.fixture
+def db(server):
+    server.launch()
+    server.until()
+    yield server
+    server.probe.reader.close()
+
+
+@pytest.mark.slow
+def test_an_idle_database_gets_a_commit_only_after_others_or_hourly(db):
+    def position():
+        return db.admin("SELECT pg_snapshot_xmax(pg_current_snapshot())")
+
+    db.until()
+    idle = position()
+    wrote_ms = db.until().wrote_ms
+    assert [db.until().wrote_ms for _ in range(5)] == [wrote_ms] * 5 and position() == idle
+    db.admin("SELECT pg_current_xact_id()")
+    wrote_ms = wait_for(lambda: (report := db.until()).wrote_ms > wrote_ms and report.wrote_ms)
+    db.clock = count(next(db.clock) + WRITE_S, ROUND_S)
+    wait_for(lambda: db.until().wrote_ms > wrote_ms)
+    assert int(position()) == int(idle) + 3
+    assert db.admin("SELECT count(*) FROM pg_largeobject_metadata; SELECT extname FROM pg_extension") == "0\nplpgsql"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "cause", "repair"),
+    [
+        ("ALTER ROLE app PASSWORD 'other'", "password authentication failed", "ALTER ROLE app PASSWORD 'owner'"),
+        ("ALTER ROLE app NOLOGIN", "not permitted to log in", "ALTER ROLE app LOGIN"),
+        ("ALTER DATABASE app SET default_transaction_read_only = on", "read_only", ""),
+        ("ALTER ROLE app SET default_transaction_read_only = on", "read_only", ""),
+        ("ALTER ROLE app IN DATABASE app SET default_transaction_read_only = on", "read_only", ""),
+    ],
+)
+def test_what_locks_the_application_out_is_found_also_while_it_is_idle(db, change, cause, repair):
+    db.admin(change)
+    (found,) = db.until(evidence.UNUSABLE, is_proven=False).findings
+    assert cause in found.cause
+    db.admin(repair) if repair else db.follow(found.remedy)
+    db.until()
+
+
+@pytest.mark.slow
+def test_commits_that_wait_are_found_by_a_single_attempt(db):
+    db.admin("ALTER SYSTEM SET synchronous_standby_names = 'absent'; SELECT pg_reload_conf()")
+    wait_for(lambda: "synchronous standby" in db.until(evidence.WAITING, is_proven=False).findings[0].cause)
+    db.until(evidence.WAITING, is_proven=False)
+    assert db.admin("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'") == "1"
+    db.admin("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
+    db.until()
+
+
+@pytest.mark.slow
+def test_the_last_connection_is_left_to_the_application(db):
+    def connect():
+        with suppress(psycopg.OperationalError):  # an earlier backend has yet to exit
+            return db.connect()
+
+    held = [wait_for(connect) for _ in range(20)]  # of 22, and the counters have one
+    db.until("database_connections", is_proven=False)
+    held.append(wait_for(connect))
+    assert "22 of 22" in db.until(evidence.UNUSABLE, "database_connections", is_proven=False).findings[1].cause
+    for each in held:
+        each.close()
+    db.until()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["SELECT 1", "PREPARE TRANSACTION 'it''s'"])
+def test_a_forgotten_transaction_can_be_ended_as_advised(db, ending):
+    with closing(db.connect()) as connection:
+        connection.execute(f"BEGIN; {ending}")
+        counters = db.probe.reader.counters("app")
+        assert not list(evidence.counter_findings(db.name, counters))
+        (own,) = [each for each in counters.transactions if each.owner == "app"]
+        (found,) = evidence.counter_findings(db.name, replace(counters, transactions=(replace(own, idle_s=301),)))
+        db.follow(found.remedy)
+        wait_for(lambda: all(each.owner != "app" for each in db.probe.reader.counters("app").transactions))
+
+
+@pytest.mark.slow
+def test_a_slot_without_a_consumer_is_found_unless_it_is_patronis(db):
+    db.admin("SELECT pg_create_physical_replication_slot(name, true) FROM unnest('{replica_1, left_over}'::name[]) name")
+    db.follow(db.until("database_slot").findings[0].remedy)
+    db.until()
+    db.admin("SELECT pg_drop_replication_slot('replica_1')")
+
+
+@pytest.mark.slow
+def test_ids_that_cannot_be_frozen_are_found(db):
+    with db.connect() as holder:
+        holder.execute("BEGIN; SELECT pg_current_xact_id()")
+        db.admin("DO $$ BEGIN FOR n IN 1..201000 LOOP PERFORM pg_current_xact_id(); ROLLBACK; END LOOP; END $$")
+        assert "transaction ids" in db.until("database_wraparound").findings[0].what
+    db.admin("ALTER SYSTEM SET autovacuum_naptime = 1; ALTER SYSTEM SET autovacuum = on; SELECT pg_reload_conf()")
+    db.until()
+    db.admin("ALTER SYSTEM RESET ALL; SELECT pg_reload_conf()")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("offset", [4_000, 0], ids=["body", "header"])
+def test_damage_outlasts_a_crash_and_ends_with_its_repair(db, offset):
+    path = db.admin("CREATE TABLE public.t AS SELECT generate_series(1, 2000); SELECT pg_relation_filepath('public.t')")
+    db.run("pg_ctl", "restart", "--log=log")
+    with (db.data / path).open("r+b") as file:
+        file.seek(8_192 + offset)
+        file.write(b"damage")
+    with pytest.raises(DatabaseError, match="invalid page"):
+        db.admin("TABLE public.t")
+    db.until(evidence.DAMAGED)
+    wait_for(lambda: "table public.t" in db.until(evidence.DAMAGED).findings[0].cause)
+    db.run("pg_ctl", "restart", "--log=log", "--mode=immediate")
+    db.launch()
+    assert db.admin("SELECT sum(checksum_failures) FROM pg_stat_database") == "0"
+    assert db.probe.first_report().findings
+    for _ in range(20):
+        assert db.probe.check(next(db.clock)).findings
+    db.admin("DROP TABLE public.t")
+    db.until()
+    db.launch()
+    assert not db.probe.check(next(db.clock)).findings
+
+
+@pytest.mark.slow
+def test_activity_and_statements_are_measured_without_secrets(db):
+    if not db.admin("SHOW shared_preload_libraries"):
+        assert db.until().activity.slowest_s is None
+        return
+
+    def measured():
+        with db.connect() as connection:
+            connection.execute("SELECT pg_sleep(0.2), 'secret' /* secret */")
+            connection.execute("ALTER ROLE app PASSWORD 'owner'")
+        found = db.until().activity
+        return (found.slowest_s or 0) >= 0.2 and found.commits_per_s and found
+
+    assert wait_for(measured).data_bytes > 1 << 20
+    texts = [each.text for each in slowest_statements(db.server)]
+    assert "SELECT pg_sleep($1), $2" in texts and not any("ALTER" in text or "lo_create" in text for text in texts)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("ALTER ROLE a1 PASSWORD 'it''s' -- x\n", "ALTER ROLE a1 PASSWORD ?"),
+        ("""SELECT $1, "a'1", E'\\'x', 1.5e3, $f$ $$x $f$, t$1""", """SELECT $1, "a'1", ?, ?, ?, t$1"""),
+        ("SELECT /* a */ 1 /* b /* c */ d */ 'cut off", "SELECT ?"),
+        ("SELECT 'cut off", "SELECT ?"),
+    ],
+)
+def test_a_statement_loses_its_constants_and_comments(text, expected):
+    assert normalised(text) == expected
