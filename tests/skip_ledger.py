@@ -155,6 +155,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-databases": lambda: not import_module("tests.fleet.databases").are_installed(),
     "no-valkey": lambda: not import_module("tests.fleet.redis.group").VALKEY,
     "no-postgis": lambda: not any(Path("/usr/share/postgresql").glob("*/extension/postgis_topology.control")),
+    "one-postgres": lambda: len(import_module("loggos.fleet.postgres.programs").installed_versions()) < 2,
     "no-debezium": lambda: not import_module("tests.formats.peers").are_installed(),
     "no-sshd": lambda: not os.path.exists("/usr/sbin/sshd"),
     "no-nft": lambda: shutil.which("nft") is None,

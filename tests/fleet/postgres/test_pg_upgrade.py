@@ -16,10 +16,14 @@ from tests.fleet.postgres.kit import NEW, OLD, needs_two_versions
 
 SETTINGS = {"shared_buffers": "16MB", "shared_preload_libraries": "pg_stat_statements", "pg_stat_statements.max": "500"}
 PREAMBLE = f"""
+import ctypes, os, pwd
 from pathlib import Path
 from loggos.fleet.postgres.bootstrap import initdb
 from loggos.fleet.postgres.pg_upgrade import rehearse, upgrade
 from loggos.fleet.postgres.programs import find_programs
+if os.geteuid() == 0:  # after the imports, because only root may be able to read this Python
+    os.setuid(pwd.getpwnam('nobody').pw_uid)
+    ctypes.CDLL(None).prctl(4, 1)  # PR_SET_DUMPABLE, which an exec would have restored
 old, new, here, settings = find_programs({OLD}), find_programs({NEW}), Path.cwd(), {SETTINGS}
 """
 REHEARSE = "rehearse(old, new, {'PGHOST': str(here), 'PGUSER': 'postgres'}, here / 'scratch', settings)"
@@ -33,7 +37,7 @@ class Folder:
         self.running = None
 
     def run(self, *command, check=True):
-        user = ["setpriv", "--reuid=nobody"] * (os.geteuid() == 0)
+        user = ["setpriv", "--reuid=nobody"] * (os.geteuid() == 0 and command[0] != sys.executable)
         done = subprocess.run([*user, *command], cwd=self.path, capture_output=True, text=True, check=False)
         assert not check or done.returncode == 0, done.stderr
         return done.stderr

@@ -17,6 +17,7 @@ from loggos.fleet.postgres import names
 from loggos.fleet.postgres.archive import Archive
 from loggos.fleet.postgres.base_backups import DAY_MS, BaseBackups
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.programs import find_programs
 from loggos.fleet.postgres.server import Server
 from tests.cli.kit import loggos
 from tests.fleet.postgres.kit import apply, needs_postgres, query, url_of
@@ -69,10 +70,14 @@ class Primary:
         return self.sql("SELECT now()")
 
     def maintain(self, days_later):
-        instance = SimpleNamespace(scope=self.generation, server=self.server, postgres=self.instance.postgres)
+        return self.maintained(days_later).base_backups
+
+    def maintained(self, days_later):
+        places = {"data": Path(self.variables["LOGGOS_VOLUME_DATA"], "pgdata"), "bin": find_programs()}
+        instance = SimpleNamespace(scope=self.generation, server=self.server, postgres=self.instance.postgres, **places)
         status = BaseBackups(instance, self.archive, print).maintain(int(time.time() * 1000) + days_later * DAY_MS)
         assert not status.failure
-        return status.base_backups
+        return status
 
 
 def s3_of(variables):

@@ -61,7 +61,7 @@ class BaseBackup(NamedTuple):
     last_segment: str = ""
     size_bytes: int = 0  # of the database
     defect: str = ""  # which of its files is missing or incomplete
-    damage: str | None = None  # which pages have wrong checksums, or None if they were not checked
+    damage: str | None = None  # which files have damaged pages, or None if they were not checked
 
     @property
     def is_sound(self) -> bool:

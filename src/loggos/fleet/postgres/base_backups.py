@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-import re
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -14,11 +12,11 @@ from typing import Final
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
-from loggos.fleet.postgres.archive import SEGMENT_BYTES, Archive, BaseBackup, last_error
+from loggos.fleet.postgres.archive import SEGMENT_BYTES, Archive, BaseBackup
 from loggos.fleet.postgres.archive_status import ArchiveStatus, utc_text
+from loggos.fleet.postgres.damage import NAMED_MAX, damaged_files
 from loggos.fleet.postgres.instance import Instance
-from loggos.fleet.postgres.programs import DatabaseError, find_programs
-from loggos.fleet.postgres.server import Server
+from loggos.fleet.postgres.programs import DatabaseError
 
 DAY_MS: Final = 86_400_000  # between base backups
 RETENTION_DAYS: Final = 7
@@ -47,26 +45,8 @@ def status_of(backups: Sequence[BaseBackup]) -> ArchiveStatus:
     if not whole:
         return ArchiveStatus()
     last = whole[-1]
-    damage = f"base backup {last.id} has damaged pages, {last.damage}" if last.damage else ""
+    damage = f"base backup {last.id} has damaged pages in {last.damage}" if last.damage else ""
     return ArchiveStatus(whole[0].end_ms, last.end_ms, last.end_ms, len(whole), damage=damage)
-
-
-def damaged_pages(server: Server) -> str:
-    """Verify the checksum of every page of a running instance, and say where the first wrong one is. Raises DatabaseError.
-
-    Barman copies files unchecked, and pg_checksums needs a stopped server. So pg_basebackup reads them, and its copy is dropped.
-    """
-    target = ("--target=blackhole",) if server.version >= 15 else ("--pgdata=-", "--format=tar")
-    options = ("--wal-method=none", "--checkpoint=fast", "--no-manifest", "--no-password")
-    command = [str(find_programs(server.version) / "pg_basebackup"), *target, *options]
-    variables = server.libpq() | {"PGOPTIONS": "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"}
-    done = subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False)
-    output = done.stderr.decode(errors="replace")
-    if found := re.search(r'checksum verification failed in file "(?:\./)?(.*?)", block (\d+)', output):
-        return f"the first in {found[1]}, block {found[2]}"
-    if done.returncode:
-        raise DatabaseError(f"the page checksums cannot be verified: {last_error(output)}")
-    return ""
 
 
 class BaseBackups:
@@ -100,7 +80,7 @@ class BaseBackups:
                 backups = archive.backups()
             self._served_ms = wanted_ms
             if (newest := self._newest(backups)) and newest.damage is None:  # so also a generation's first one
-                archive.record(newest, damaged_pages(self._instance.server))
+                archive.record(newest, ", ".join(damaged_files(self._instance)[:NAMED_MAX]))
                 self._checked_ms = now_ms
             archive.prune(generation, now_ms - (self._instance.postgres.retention_days or RETENTION_DAYS) * DAY_MS)
             self._catalog = status_of(archive.backups())
@@ -121,7 +101,7 @@ class BaseBackups:
             return True
         if newest.damage and abs(now_ms - self._checked_ms) >= RECHECK_MS:
             self._checked_ms = now_ms
-            if not damaged_pages(self._instance.server):
+            if not damaged_files(self._instance):
                 return True
         lsn = int(self._instance.server.sql(_ARCHIVED, database="postgres") or 0)
         return not self._archive.is_recoverable(newest.generation, lsn)

@@ -32,7 +32,7 @@ _NEEDED: Final = (
 def rehearse(old: Path, new: Path, login: Mapping[str, str], scratch: Path, settings: Mapping[str, str]) -> None:
     """Upgrade the schema of the server that `login` names. `old` and `new` are folders with programs.
 
-    `pg_upgrade --check` needs a local socket of a running server, and does not try to load the schema.
+    `pg_upgrade --check` would make the same checks, but not try to load the schema.
     """
     settings = {**settings, "shared_buffers": "16MB"}
     scratch.mkdir()
@@ -53,7 +53,7 @@ def upgrade(old: Path, new: Path, source: Path, target: Path, settings: Mapping[
     with _private(settings) as (folder, variables):
         options = _options(folder)
         command = [str(new / "pg_upgrade"), f"--old-bindir={old}", f"--old-datadir={source}", f"--new-datadir={target}"]
-        command += [f"--new-bindir={new}", f"--old-options={options}", f"--new-options={options}"]
+        command += [f"--new-bindir={new}", f"--socketdir={folder}", f"--old-options={options}", f"--new-options={options}"]
         done = subprocess.run(command, env=variables, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
         if done.returncode:
             raise DatabaseError(f"pg_upgrade failed: {_reason(done.stdout.decode(errors='replace'), target)}")
@@ -80,7 +80,8 @@ def _reason(output: str, target: Path) -> str:
 @contextmanager
 def _private(settings: Mapping[str, str]) -> Iterator[tuple[Path, dict[str, str]]]:
     """Yield a folder with a configuration, and the variables with which programs connect to its socket."""
-    with tempfile.TemporaryDirectory(dir="/tmp") as name:  # a socket's path may have only 107 bytes
+    short = f"/proc/{os.getpid()}/cwd"  # a socket's path may have only 107 bytes
+    with tempfile.TemporaryDirectory(dir=short if os.path.exists(short) else "/tmp") as name:
         folder = Path(name)
         values = {key: value for key, value in settings.items() if key in _NEEDED or "." in key}
         values |= {"listen_addresses": "", "unix_socket_directories": name, "hba_file": f"{name}/hba.conf"}

@@ -27,7 +27,7 @@ from loggos.fleet.postgres.configuration import LOOP_S, tunable_settings
 from loggos.fleet.postgres.generations import Generation, SyncRecord
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.modules import modules_of
-from loggos.fleet.postgres.names import VERSION_ZNODE, member_name
+from loggos.fleet.postgres.names import DATABASE, VERSION_ZNODE, member_name
 from loggos.fleet.postgres.programs import DatabaseError
 from loggos.fleet.postgres.upgrade_record import (
     ANSWER_MS,
@@ -147,8 +147,8 @@ class Upgrader:
     def _check(self, record: Upgrade) -> None:
         instance = self._instance
         if not record.is_revert:
-            installed = instance.server.sql("SELECT extname FROM pg_extension").splitlines()
-            postgres = replace(instance.postgres, extensions=tuple(installed))
+            listed = (instance.server.sql("SELECT extname FROM pg_extension", database=each) for each in (DATABASE, "postgres"))
+            postgres = replace(instance.postgres, extensions=tuple("\n".join(listed).splitlines()))
             instance = replace(instance, postgres=postgres, added_modules=modules_of(postgres))
         elif record.worker == self._own and not (self._earlier / "PG_VERSION").exists():
             raise DatabaseError(f"{self._earlier} is missing")
@@ -268,7 +268,7 @@ class Upgrader:
 
     def _fail(self, error: Exception) -> None:
         reason = f"replica {self._instance.replica}: {str(error) or repr(error)}"
-        logger.warning("the move to another major version has failed on %s", reason)
+        logger.warning("the move to another major version has failed on %s", reason, exc_info=isinstance(error, OSError))
         self._change(lambda now: now.failed(reason))
 
     def _answered(self, record: Upgrade) -> Upgrade:

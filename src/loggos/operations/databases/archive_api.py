@@ -248,7 +248,7 @@ class ArchiveApi:
         machine = self._agent.machine
         workload = machine.workloads.get(name)
         if workload is None or machine.spec_of(workload).postgres is None:
-            raise ApiError(f"there is no database {name[:80]}: list them with `loggos db ls`", 404)
+            raise ApiError(f"there is no PostgreSQL database {name[:80]}: `loggos db ls` lists the databases", 404)
         return machine.spec_of(workload)
 
     def _has_volumes(self, name: str) -> bool:
