@@ -57,7 +57,8 @@ class _BackupGroup(CommandGroup):
     """Takes `loggos backup URL` for `loggos backup create URL`, and `loggos backup` without one for `loggos backup status`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        takes_value = {flag: not getattr(each, "is_flag", False) for each in self.commands["status"].params for flag in each.opts}
+        options = self.commands["status"].params if "status" in self.commands else []  # A named command is the only one loaded.
+        takes_value = {flag: not getattr(each, "is_flag", False) for each in options for flag in each.opts}
         words = [word for before, word in pairwise(["", *args]) if not takes_value.get(before)]
         if all(word.partition("=")[0] in takes_value for word in words) and not ctx.resilient_parsing:
             args = ["status", *args]

@@ -129,11 +129,12 @@ def drill(request: Request, archive: Archive, send: Send) -> Report:
         raise DatabaseError("its archive has no complete base backup")
     if backups[-1].defect:
         raise DatabaseError(f"the base backup {backups[-1].id} cannot be used, because {backups[-1].defect}")
-    instance = recover_from(instance, archive, backups[-1], _DATA, 0, settings, lambda *progress: send(Message(*progress)))
+    data = _DATA.absolute()
+    instance = recover_from(instance, archive, backups[-1], data, 0, settings, lambda *progress: send(Message(*progress)))
     committed = last_commit()
-    set_passwords(instance, _DATA)
+    set_passwords(instance, data)
     copy = _Copy(instance)
-    with running(instance, _DATA, settings):
+    with running(instance, data, settings):
         report = Report(recovery_ms=round((time.monotonic() - began_s) * 1000))
         send(Message("checking the tables and indexes"))
         copy.check_relations()

@@ -16,7 +16,8 @@ from loggos.fleet.api.sessions import CPU_MILLI_MAX, STOP_MS_MAX, OfSession
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.applications import scope_of
 from loggos.fleet.commands import Apply
-from loggos.fleet.fleet_file.workload import PRIORITY_MAX, default_resources, default_timing
+from loggos.fleet.fleet_file.keys import PRIORITY_MAX
+from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.postgres.archive_status import WANTED_ZNODE
 from loggos.fleet.postgres.drill_task import COMMAND, DRILL, MEMORY_MIB
 from loggos.fleet.workloads import Kind, LabelConstraint, Session, WorkloadSpec
