@@ -16,6 +16,7 @@ from tests.fleet import databases, pebble
 from tests.fleet.notes import NOTES, PASSWORD, wheels
 from tests.fleet.postgres import programs
 from tests.operations.receivers import Webhook
+from tests.waiting import wait_for
 
 pytestmark = [
     pytest.mark.full,
@@ -24,6 +25,8 @@ pytestmark = [
     pytest.mark.skipif(not pebble.HAS_PEBBLE, reason="needs Pebble"),
 ]
 
+QUEUED_S = 2  # before its primary is lost, a job is safe in Redis
+LOST_S_MAX = 180  # of commits, when all machines are lost
 MIGRATION = """
 from django.db import migrations, models
 
@@ -45,6 +48,8 @@ class Story:
         self.webhook = stack.enter_context(Webhook(host=laptop.address))
         self.visitor = Visitor(site, ssl.create_default_context(cadata=self.ca.root()))
         self.project = shutil.copytree(NOTES, laptop.home / "notes")
+        self._backed_up = set()
+        self._lost_uploads = set()
         self._equip(laptop)
 
     def _equip(self, machine):
@@ -84,6 +89,20 @@ class Story:
     def _await_health(self):
         self.laptop.until(printed("loggos status"))
         self.laptop.until(printed("loggos db show notes.db"), "notes.db: ready")
+        self.laptop.until("loggos db show notes.redis", "notes.redis: ready")
+
+    def _notes(self, condition="true"):
+        return set(self._sql(f"SELECT text FROM notes_note WHERE {condition}").split())
+
+    def _node_of_both_primaries(self):
+        for name in ("redis", "db") * 6:
+            databases = json.loads(self._run(printed("loggos db ls") + " --json"))["databases"]
+            nodes = {each["node"] for database in databases for each in database["instances"] if each["role"] == "primary"}
+            if len(nodes) == 1:
+                return nodes.pop()
+            self._run(f"loggos db switchover notes.{name}")
+            self._await_health()
+        raise AssertionError("the primaries never met")
 
     def check(self, chapter):
         """The site must serve, and have every note and attachment that it has acknowledged."""
@@ -93,7 +112,8 @@ class Story:
         stored = dict(line.split("|") for line in self._sql("SELECT text, attachment FROM notes_note").splitlines())
         assert [text for text in acknowledged if text not in stored] == []
         self.laptop.run("rm -rf uploads; loggos fs get /notes-uploads uploads")
-        assert all(self.laptop.path(f"uploads/{stored[text]}").read_bytes() == attachment_of(text) for text in acknowledged)
+        kept = set(acknowledged) - self._lost_uploads
+        assert all(self.laptop.path(f"uploads/{stored[text]}").read_bytes() == attachment_of(text) for text in kept)
         print(f"=== {chapter}: {len(acknowledged)} notes, failed: {dict(self.visitor.failures)}", flush=True)
         self.visitor.failures.clear()
 
@@ -106,18 +126,20 @@ class Story:
         self.laptop.until("loggos status")
         self._run(f"loggos secret set pebble-ca < {self.ca.bundle}")
         self._run(printed("loggos secret set SECRET_KEY --generate --app notes"))
-        self._run(printed("loggos secret set REDIS_PASSWORD --generate --app notes"))
         self._run(printed("loggos fleet apply"))
         create_user = printed("loggos fleet exec notes -- python manage.py createsuperuser")
         unattended = create_user.replace("python", f"env DJANGO_SUPERUSER_PASSWORD='{PASSWORD}' python")
         self._run(f"{unattended} --noinput --username ada --email ada@example.org")
-        assert "NOAUTH" in self._run("loggos fleet exec notes -- sh -c 'redis-cli -h $REDIS_HOST -p $REDIS_PORT ping'")
+        assert "PONG" in self._run("loggos fleet exec notes.redis -- redis-cli ping")
         self.visitor.sign_in()
 
     def add_alerts_and_backups(self):
         add_alert = printed("loggos alert add https://example.com/webhook")
         self._run(f"{add_alert.rpartition(' ')[0]} {self.webhook.url} --after 0")
+        self._backed_up = set(self.visitor.acknowledged)
         self.site.nodes[0].run(printed("sudo loggos backup schedule /mnt/backups/notes --passphrase-file passphrase.txt"))
+        assert "notes.db: passed" in self._run(printed("loggos backup drill"))
+        assert "passed at" in self._run(printed("loggos backup"))
 
     def release_a_migration(self):
         before = self._stateful_processes()
@@ -134,12 +156,16 @@ class Story:
             self._await_health()
 
     def lose_a_machine(self):
-        (database,) = json.loads(self._run(printed("loggos db ls") + " --json"))["databases"]
-        (node,) = [each["node"] for each in database["instances"] if each["role"] == "primary"]
+        node = self._node_of_both_primaries()
         lost = self.site.nodes[node - 1]
         alerts = len(self.webhook.received)
+        self._run("loggos fleet scale notes.worker 0")
+        wait_for(lambda: len(self._notes("summary NOT LIKE 'words%'")) > 20, "jobs that wait", poll_s=2)
+        queued = {text for text, at_s in self.visitor.acknowledged_s.copy().items() if at_s < time.monotonic() - QUEUED_S}
         lost.destroy()
         self.laptop.until("loggos db show notes.db", "notes.db: degraded")
+        self._run("loggos fleet scale notes.worker 1")
+        wait_for(lambda: queued <= self._notes("summary LIKE 'words%'"), "every job that was queued", poll_s=2)
         self._sql("CREATE TABLE written_on_two_machines ()")
         self.webhook.wait_for(f"node_down:{node}", start=alerts, timeout_s=300)
         assert "notes.db" in self._run(f"loggos members replace {node}", code=1)
@@ -167,20 +193,27 @@ class Story:
         self._run(printed("loggos db delete-archive notes.before"))
 
     def lose_all_machines(self):
-        backed_up = len(self.visitor.acknowledged)
-        self._run(printed("loggos backup schedule run"))
         assert "backup_incomplete" not in self.laptop.attempt("loggos status --json")[1]
         for machine in self.site.nodes:
             machine.destroy()
-        del self.visitor.acknowledged[backed_up:]
+        destroyed_s = time.monotonic()
         restore = printed("sudo loggos init --restore /mnt/backups/notes --passphrase-file passphrase.txt --install")
         self._found_cluster(restore, 5, 6, 7)
         self._await_health()
-        self._run("loggos alert test; loggos backup schedule run")
+        returned = self._notes()
+        before = {text: at_s for text, at_s in self.visitor.acknowledged_s.copy().items() if at_s <= destroyed_s}
+        lost = before.keys() - returned
+        lost_s = destroyed_s - min((before[text] for text in lost), default=destroyed_s)
+        print(f"=== the notes of the last {lost_s:.0f} s were lost", flush=True)
+        assert lost_s <= LOST_S_MAX
+        for text in lost:
+            self.visitor.acknowledged.remove(text)
+        self._lost_uploads = before.keys() - self._backed_up
+        self._run("loggos alert test; loggos backup schedule run; loggos backup drill")
         assert self.ca.orders() == 1
 
     def print_diagnosis(self):
-        for words in ("status", "db show notes.db", "fleet why"):
+        for words in ("status", "db show notes.db", "db show notes.redis", "fleet why"):
             self.laptop.attempt(f"loggos {words}")
 
 

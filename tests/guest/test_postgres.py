@@ -1,4 +1,4 @@
-"""examples/notes with its PostgreSQL and Redis on one installed machine, through a power cut and a reboot."""
+"""examples/notes with its PostgreSQL and Redis on one installed machine, through a power cut, a drill and a reboot."""
 
 import re
 import shutil
@@ -22,7 +22,7 @@ def deploy(guest):
     for folder in (notes.wheels("3.13"), programs.wheels("3.13")):
         shutil.copytree(folder, guest.shared / "wheels", dirs_exist_ok=True)
     guest.run("cp /srv/shared/wheels/* /srv/wheels")
-    guest.write("notes.env", f'SECRET_KEY=swordfish\nREDIS_PASSWORD=marlin\nDJANGO_SUPERUSER_PASSWORD="{notes.PASSWORD}"')
+    guest.write("notes.env", f'SECRET_KEY=swordfish\nDJANGO_SUPERUSER_PASSWORD="{notes.PASSWORD}"')
     guest.run(f"{AS_ADMIN} loggos secret import notes.env --app notes; loggos fleet apply examples/notes")
     create_user = "python manage.py createsuperuser --noinput --username ada --email ada@example.org"
     guest.run(f"{AS_ADMIN} loggos fleet exec notes -- {create_user}")
@@ -54,6 +54,9 @@ def test_the_example_keeps_its_rows_through_a_power_cut(boot, stack):
     submit(guest, "/", "text=three+short+words")
     page(guest, expected="words: 3")
     assert guest.json(f"{AS_ADMIN} loggos backup /srv/backups")["warnings"] == []
+    guest.run("sudo loggos backup schedule /srv/nightly")
+    assert "notes.db: passed" in guest.run(f"{AS_ADMIN} loggos backup drill")
+    assert len(guest.run("ps -o uid= -C redis-server -C gunicorn | sort -u").split()) == 2
 
     guest.reboot()
     assert "three short words" in page(guest)

@@ -26,6 +26,7 @@ class Visitor:
 
     def __init__(self, site, tls):
         self.acknowledged = []
+        self.acknowledged_s = {}
         self.failures = Counter()
         self._site = site
         self._tls = tls
@@ -62,6 +63,7 @@ class Visitor:
         except httpx.TransportError as error:
             outcome = type(error).__name__
         if outcome == "/":
+            self.acknowledged_s[text] = time.monotonic()
             self.acknowledged.append(text)
         else:
             self.failures[outcome] += 1
