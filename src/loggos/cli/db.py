@@ -1,4 +1,4 @@
-"""`loggos db`: shows the fleet's PostgreSQL databases, runs psql and pg_dump on them, and switches their primaries."""
+"""`loggos db`: shows the fleet's databases, runs psql and pg_dump on them, and switches their primaries."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from loggos.fleet.managed.views import DatabaseView
 SWITCHOVER_S: Final = 60.0
 POLL_S: Final = 0.25
 
-db_app = command_group("Inspect, query and restore the PostgreSQL databases of fleet files.")
+db_app = command_group("Inspect, query and restore the databases of fleet files: PostgreSQL and Redis.")
 _Name = Annotated[str, Argument(metavar="NAME", help="A database, such as notes.db")]
 
 
@@ -40,7 +40,7 @@ def ls(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) ->
     elif listed.databases:
         print(*text.table(db_output.COLUMNS, list(map(db_output.cells, listed.databases))), sep="\n")
     else:
-        print("There are no databases. Add [postgres.NAME] to a fleet file, and apply it.")
+        print("There are no databases. Add [postgres.NAME] or [redis.NAME] to a fleet file, and apply it.")
 
 
 @db_app.command()
@@ -65,7 +65,7 @@ db_app.command()(tunnel)
 
 @db_app.command()
 def switchover(name: _Name, cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) -> None:
-    """Make the synchronous standby the primary, and wait until it can commit.
+    """Make a standby that has every write the primary, and wait until it can commit.
 
     Open connections are closed. The former primary becomes a standby.
 

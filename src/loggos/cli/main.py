@@ -48,7 +48,7 @@ COMMANDS: Final = (
     Command("run", _FLEET, "Run a command on the cluster, and show its output.", "loggos.cli.fleet.run:run"),
     Command("fleet", _FLEET, "Deploy, inspect and change services and tasks.", "loggos.cli.fleet.app:fleet_app"),
     Command("volume", _FLEET, "Manage the volumes in which services keep their data.", "loggos.cli.volume:volume_app"),
-    Command("db", _FLEET, "Inspect, query and restore PostgreSQL databases.", "loggos.cli.db:db_app"),
+    Command("db", _FLEET, "Inspect, query and restore databases.", "loggos.cli.db:db_app"),
     Command("proxy", _FLEET, "Balance HTTP requests over the replicas of services.", "loggos.cli.proxy:proxy"),
     Command("job", _FLEET, "Run and manage MapReduce jobs.", "loggos.cli.job.main:job_app"),
     Command("hadoop", _FLEET, "Stand in for the `hadoop` command in scripts and mrjob.", "loggos.cli.job.hadoop:hadoop_app"),
