@@ -130,6 +130,8 @@ class Upgrader:
                 self._attempt(self._check, record)
             elif not record.silent and not record.is_revert and self._instance.server.is_primary():
                 self._attempt(self._prepare, record)
+        elif record.phase == REHEARSING and record.worker == self._own:  # it could not record its failure
+            self._change(lambda now: now.failed("the cluster was not available during the rehearsal"))
         elif record.phase == REHEARSING:
             self._await_worker()
         else:

@@ -114,7 +114,9 @@ def _of_service(rows: WorkloadRows, wall_ms: int) -> Iterator[Found]:
         yield Found(replace(found, remedy=f"{found.remedy} {again}"))
         rows = replace_rows(rows, workload=replace(workload, rollout=RolloutState.DONE))  # what follows has another cause
     is_deploying = workload.rollout is RolloutState.ROLLING and not _is_unplaced(rows)  # `start_timeout` ends that
-    if any(_is_crash_looping(task, wall_ms) for task in rows.tasks):
+    is_database = managed_of(rows.spec).is_database  # whose instances exit with 0 on purpose, as for an upgrade
+    crashed = (task for task in rows.tasks if not (is_database and task.exit and task.exit.code == 0))
+    if any(_is_crash_looping(task, wall_ms) for task in crashed):
         found = _explained("service_crash_loop", f"Service {rows.name} is in a crash loop", rows, wall_ms)
         has_steady = any(task.is_published and not _is_crash_looping(task, wall_ms) for task in rows.tasks)
         yield Found(found if has_steady else replace(found, severity=Severity.CRITICAL))
