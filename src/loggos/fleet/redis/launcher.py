@@ -36,6 +36,7 @@ class Launcher:
     def __init__(self) -> None:
         self._replica = Replica()
         self._is_stopping = False
+        self._quiet_until_s = monotonic() + IDLE_S
         self._switchover: asyncio.Future[str] | None = None
 
     async def run(self, publish: Publish) -> None:
@@ -70,8 +71,13 @@ class Launcher:
         if self._switchover is not None:
             self._switchover.set_result(await self._hand_over())
             self._switchover = None
-        with suppress(*FAILURES):  # Redis is starting or busy. If that lasts, the checks fail
+        try:
             await replica.step()
+            self._quiet_until_s = monotonic() + IDLE_S
+        except FAILURES as error:  # usually, Redis is starting or busy
+            if monotonic() >= self._quiet_until_s:
+                logger.warning("Redis cannot be checked or configured: %s", error)
+                self._quiet_until_s = monotonic() + HUNG_S
         await asyncio.sleep(STEP_S)
 
     async def _hand_over(self) -> str:

@@ -1,0 +1,62 @@
+"""A Redis's members and its status, on the fleet's state machine. No Redis runs here."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from loggos.fleet.applications import Deploy
+from loggos.fleet.commands import ConfirmVolumes
+from loggos.fleet.redis import status
+from loggos.fleet.redis.election import Report
+from loggos.fleet.redis.launch import members_of
+from loggos.operations.problems.kinds import KINDS
+from tests.fleet.machine.test_releases import Shop, shop
+from tests.fleet.redis.test_rules import spec_of
+
+NAME = "shop.jobs"
+
+
+@pytest.fixture
+def fleet():
+    world = Shop()
+    spec = replace(spec_of("replicas = 3"), name=NAME, application="shop", command=("serve",), primary="")
+    world.settle(Deploy((*shop(), spec)))
+    for task in world.serving(NAME):
+        world.do(ConfirmVolumes(task.node, task.epoch, task.id))
+        world.machine.tasks.put(replace(world.machine.tasks[task.id], is_primary=task.number == 0))
+    return world.machine
+
+
+@pytest.mark.parametrize(
+    ("primary", "standby", "age_ms", "state", "kinds"),
+    [
+        ({}, {}, 0, "ready", []),
+        ({"wrote_ms": 0}, {}, 0, "starting", []),
+        ({"used_bytes": 95}, {}, 0, "ready", ["redis_memory"]),
+        ({"used_bytes": 95, "limit_bytes": 0}, {}, 0, "ready", []),
+        ({"write_failure": "OOM command not allowed."}, {}, 0, "failing", ["database_unusable"]),
+        ({}, {"disk_failure": "rewrite its file"}, 0, "ready", ["redis_persistence"]),
+        ({}, {"is_standby": False}, 0, "degraded", ["database_standby_missing"]),
+        ({"leads": False}, {}, 0, "down", ["database_no_primary"]),
+        ({"task": 0}, {}, 0, "unknown", ["database_unchecked"]),
+        ({}, {}, status.STALE_MS, "unknown", ["database_unchecked"]),
+    ],
+)
+def test_the_verdict_needs_a_recent_write(fleet, primary, standby, age_ms, state, kinds):
+    nodes = {}
+    for task in fleet.open_tasks_of(NAME):
+        role = {"is_standby": True} | standby if task.number else {"leads": True, "wrote_ms": 1, "limit_bytes": 100} | primary
+        data = msgspec.json.encode(replace(Report(task.number, task=task.id), **role))
+        nodes[f"/loggos/redis/{NAME}/{task.number}".encode()] = SimpleNamespace(data=data, mtime=0)
+    view = status.view(fleet, SimpleNamespace(nodes=nodes), fleet.workloads[NAME], age_ms)
+    assert (view.state, [each.kind for each in status.troubles(view)]) == (state, kinds)
+    assert KINDS.keys() >= set(kinds)
+
+
+def test_a_surplus_replica_is_a_member_until_its_task_has_ended(fleet):
+    first, second, _ = sorted(fleet.open_tasks_of(NAME), key=lambda each: each.number)
+    fleet.workloads.put(replace(fleet.workloads[NAME], replicas=1))
+    fleet.tasks.drop(second.id)
+    assert sorted(each.replica for each in members_of(fleet, NAME, first)) == [0, 2]
