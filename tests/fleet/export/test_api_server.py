@@ -14,7 +14,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from loggos.fleet.export.bundle import MANIFESTS_NAME, export
+from loggos.fleet.export.bundle import DATABASES_NAME, MANIFESTS_NAME, export
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from tests.fleet.export.test_export import AWKWARD
 from tests.fleet.fleet_file.test_reader import EVERY_KEY
@@ -94,6 +94,12 @@ def test_the_export_is_accepted(apply: Apply, path: Path) -> None:
     done = apply(text)
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("created (server dry run)") == text.count("\n---\n") + 1
+
+
+def test_a_redis_is_accepted(apply: Apply, tmp_path: Path) -> None:
+    (tmp_path / "fleet.toml").write_text("[redis.jobs]")
+    done = apply(export(read_fleet_file(tmp_path), Path("out")).files[DATABASES_NAME])
+    assert done.stdout.count("created (server dry run)") == 2, done.stderr
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ def test_the_volume_of_a_plain_redis_is_taken_over(tmp_path, appendonly):
 
 
 @needs_redis
-def test_a_full_memory_is_reported_and_a_bad_setting_ends_the_launcher(tmp_path):
+def test_a_full_memory_and_a_failing_disk_are_reported_and_a_bad_setting_ends_the_launcher(tmp_path):
     with running_group(tmp_path, REDIS) as group:
         group.start(0)
         group.call(group.primary(), "SETRANGE", "large", 33 << 20, "x")
@@ -89,6 +89,9 @@ def test_a_full_memory_is_reported_and_a_bad_setting_ends_the_launcher(tmp_path)
         assert group.passes(0, "primary")  # so that workers can empty it
         group.call(0, "DEL", "large")
         wait_for(lambda: not group.report(0).write_failure)
+        (group.volume(0) / "dump.rdb/obstacle").mkdir(parents=True)
+        group.call(0, "BGSAVE", login=("loggos", "root"))
+        wait_for(lambda: group.report(0).disk_failure == "save a snapshot")
         group.stop(0)
         group.deliver(settings=(("no-such-setting", "1"),))
         group.start(0)

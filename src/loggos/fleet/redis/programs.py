@@ -25,7 +25,8 @@ def find_server() -> str:
 
 def check_version(server: str) -> None:
     """Raise RedisError if a server is too old for its configuration."""
-    found = re.search(r"v=(\d+)\.(\d+)", subprocess.run([server, "--version"], capture_output=True, text=True, check=False).stdout)
+    done = subprocess.run([server, "--version"], capture_output=True, text=True, check=False)
+    found = re.search(r"v=(\d+)\.(\d+)", done.stdout)
     if found and (int(found[1]), int(found[2])) < (6, 2):
         raise RedisError(f"{server} has the version {found[1]}.{found[2]}: install Redis 6.2 or later, or Valkey, on every node")
 
