@@ -32,7 +32,7 @@ from loggos.operations.backup.verify_and_prune import Progress
 
 def drill(
     admin: AdminOptions,
-    url: Annotated[str, Argument(metavar="[URL]", help="Where the backups are [default: the only schedule's location]")] = "",
+    url: Annotated[str, Argument(metavar="URL", help="Where the backups are [default: the only schedule's location]")] = "",
     database: Annotated[str, Option(metavar="NAME", help="Drill only this database [default: all]")] = "",
     name: Annotated[str, Option("--backup", metavar="NAME", help="The backup to drill [default: the newest]")] = "",
     passphrase_file: PassphraseFileOption = None,
