@@ -22,6 +22,11 @@ PURE_FOLDERS = (
     "balance/supermarket.py", "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",
 )  # fmt: skip
+MANAGED_FOLDERS = {
+    "postgres": ("fleet/postgres/", "operations/databases/"),
+    "redis": ("fleet/redis/", "operations/databases/"),
+    "proxy": ("fleet/proxy/",),
+}
 PURE_FILES = ("machine.py", "state_machine.py", "commands.py", "codec.py")
 IMPURE = ("asyncio", "time", "random", "os", "socket", "threading", "logging", "datetime", "secrets", "uuid", "uvloop", "select")
 
@@ -111,6 +116,25 @@ def prints(file: Source) -> Iterator[str]:
     for node in ast.walk(file.tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "print":
             yield f"{file.path}:{node.lineno}: print outside the command line; log, or return the text"
+
+
+def kind_checks(file: Source) -> Iterator[str]:
+    """Only a managed service's own code reads its field of a specification, or compares a name with the proxy's."""
+
+    def is_proxy(node: ast.expr) -> bool:
+        parts = node.elts if isinstance(node, ast.Tuple | ast.Set | ast.List) else [node]
+        return any(isinstance(part, ast.Name) and part.id == "PROXY" for part in parts)
+
+    for node in ast.walk(file.tree):
+        if isinstance(node, ast.Attribute) and node.attr in ("postgres", "redis"):
+            kind = node.attr
+        elif isinstance(node, ast.Compare):
+            is_lookup = isinstance(node.ops[0], ast.In | ast.NotIn)  # as in `PROXY in workloads`
+            kind = "proxy" if any(map(is_proxy, node.comparators if is_lookup else [node.left, *node.comparators])) else ""
+        else:
+            continue
+        if kind and not file.path.startswith(tuple(f"src/loggos/{folder}" for folder in MANAGED_FOLDERS[kind])):
+            yield f"{file.path}:{node.lineno}: tests for the {kind}; ask managed_of(spec) for a trait"
 
 
 def bare_tasks(file: Source, allowed: Collection[tuple[str, str]] = ()) -> Iterator[str]:

@@ -124,6 +124,10 @@ def test_only_the_command_line_prints() -> None:
     report(f for file in under("src/") if not file.path.startswith(tuple(allowed.PRINTS)) for f in rules.prints(file))
 
 
+def test_only_its_own_package_recognises_a_managed_service() -> None:
+    report(f for file in under("src/") for f in rules.kind_checks(file))
+
+
 def test_no_task_is_unsupervised() -> None:
     report(f for file in under("src/") for f in rules.bare_tasks(file, allowed.BARE_TASKS))
     needed(allowed.BARE_TASKS, (f for file in under("src/") for f in rules.bare_tasks(file)), "BARE_TASKS")

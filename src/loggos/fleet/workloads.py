@@ -13,7 +13,6 @@ from typing import Final
 from loggos.base.table import Record
 
 REMOVED_SUFFIX: Final = " (removed)"  # follows the name of a removed user in the revisions that borrowed its rights
-PROXY: Final = "proxy"  # the built-in service that runs `loggos proxy` on every node
 TRIAL: Final = "trial-of-node-{node}"  # the task that ends an installation or a restart; it is stopped unless it has failed
 RELEASE: Final = "release"  # within an application, the task that runs its release command
 DEFAULT_QUEUE: Final = "default"

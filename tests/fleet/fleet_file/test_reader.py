@@ -45,6 +45,7 @@ def test_every_key_reaches_the_specification() -> None:
     assert used_keys == {*SHARED_KEYS, *SERVICE_KEYS, *TASK_KEYS, *PROXY_KEYS}
     used_fields = {name for spec in file.specs for name, value in msgspec.structs.asdict(spec).items() if value}
     set_elsewhere = {"code", "image", "is_run_as_submitter", "session", "application", "build", "inherits_secrets", "postgres"}
+    set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query"}  # of databases, in test_keys.py
     assert set(WorkloadSpec.__struct_fields__) - used_fields == set_elsewhere
 
 

@@ -25,7 +25,7 @@ from loggos.fleet.fleet_file.values import (
     parse_word,
 )
 from loggos.fleet.fleet_file.volumes import read_volumes, volume_words
-from loggos.fleet.managed.registry import UNMANAGED, managed_of
+from loggos.fleet.managed.registry import WITH_TABLES, managed_of
 from loggos.fleet.objectives.goal import goal_of
 from loggos.fleet.spec_levels import CAPACITY_LEVEL, SPEC_LEVEL
 from loggos.fleet.trials import NO_TRIAL_MS
@@ -257,7 +257,8 @@ COMMON_KEYS: Final = tuple(dict.fromkeys(key for table in _TABLES for key in tab
 def own_keys(spec: WorkloadSpec) -> list[Key]:
     """Return the keys that only the table of this managed service has."""
     managed = managed_of(spec)
-    return [] if managed is UNMANAGED else [key for key in managed.table_part().KEYS.values() if key not in COMMON_KEYS]
+    keys = managed.table_part().KEYS.values() if managed in WITH_TABLES else ()
+    return [key for key in keys if key not in COMMON_KEYS]
 
 
 def inherited(task: WorkloadSpec, spec: WorkloadSpec, heir: Heir) -> WorkloadSpec:

@@ -8,15 +8,15 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.fleet_file.keys import COMMON_KEYS, own_keys
-from loggos.fleet.managed.registry import MANAGED, managed_of
+from loggos.fleet.managed.registry import WITH_TABLES, managed_of
 from loggos.fleet.spec_levels import LEVEL_5_FIELDS, SPEC_LEVEL
 from loggos.fleet.workloads import WorkloadSpec
 
-_KEYS: Final = (*COMMON_KEYS, *(key for each in MANAGED for key in each.table_part().KEYS.values()))
+_KEYS: Final = (*COMMON_KEYS, *(key for each in WITH_TABLES for key in each.table_part().KEYS.values()))
 _KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}
 LATER_FIELDS: Final = {  # the level of each field that SPEC_LEVEL lacks, by its path
     **{field: level for key in _KEYS for field, level in key.fields.items() if level},
-    **{each.table: each.level for each in MANAGED if each.level},
+    **{each.table: each.level for each in WITH_TABLES if each.level},
 }
 
 
@@ -26,7 +26,7 @@ def needed_level(spec: WorkloadSpec) -> tuple[int, str]:
 
 
 def later_setting(spec: WorkloadSpec) -> str:
-    """Return the fleet file's key for a setting that needs SPEC_LEVEL, or ""."""
+    """Return the fleet file's key for a setting that level 5 lacks, or ""."""
     keys = [key for level, key in _by_value(spec) if level == SPEC_LEVEL] + [key for _, key in _by_field(spec)]
     return keys[0] if keys else ""
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from loggos.fleet.applications import scope_of
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, LEASE_MS_MIN
 from loggos.fleet.fleet_file.key import Key, in_order, pick, read_keys
-from loggos.fleet.fleet_file.keys import PRIORITY_MAX as PRIORITY_MAX
 from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS, TIMING_KEYS
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.trials import NO_TRIAL_MS

@@ -72,7 +72,9 @@ class LaunchPart(Protocol):
 class EnvironmentPart(Protocol):
     """The module `environment`, for a service that runs Python programs which Loggos does not import."""
 
-    LOCK_PREFIXES: tuple[str, ...]
+    @property
+    def LOCK_PREFIXES(self) -> tuple[str, ...]:
+        """The beginnings of the digests of the locks whose environments a node must keep."""
 
     def provide_code(self, downloads: Path) -> Code:
         """Put an archive with the programs' lock among a node's downloads. Raises LaunchError or OSError."""

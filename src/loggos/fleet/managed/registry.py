@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 
 DATABASES: Final[tuple[Managed, ...]] = (POSTGRES, REDIS)
 BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}  # by the name of its one workload
-MANAGED: Final = (*DATABASES, *BUILT_IN.values(), DRILL)
+WITH_TABLES: Final = (*DATABASES, *BUILT_IN.values())  # which a fleet file can describe
+MANAGED: Final = (*WITH_TABLES, DRILL)
 UNMANAGED: Final = Managed()
 
 

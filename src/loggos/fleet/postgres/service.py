@@ -47,9 +47,6 @@ class _Postgres(Managed):
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         return login_variables(prefix, "", "", "", is_only=is_only)
 
-    def login_roles(self, spec: WorkloadSpec) -> list[str]:
-        return [name for name, _ in spec.database_roles]
-
     def role_problem(self, name: str, access: str) -> str:
         return role_problem(name, access)
 

@@ -1,0 +1,24 @@
+"""Lets mypy check each part of each managed service against its protocol. The parts are otherwise loaded by name."""
+
+from loggos.fleet.managed import interface
+from loggos.fleet.postgres import environment as postgres_environment
+from loggos.fleet.postgres import export as postgres_export
+from loggos.fleet.postgres import launch as postgres_launch
+from loggos.fleet.postgres import rotation as postgres_rotation
+from loggos.fleet.postgres import status as postgres_status
+from loggos.fleet.postgres import table as postgres_table
+from loggos.fleet.proxy import export as proxy_export
+from loggos.fleet.proxy import table as proxy_table
+from loggos.fleet.redis import export as redis_export
+from loggos.fleet.redis import launch as redis_launch
+from loggos.fleet.redis import rotation as redis_rotation
+from loggos.fleet.redis import status as redis_status
+from loggos.fleet.redis import table as redis_table
+
+TABLE: list[interface.TablePart] = [postgres_table, redis_table, proxy_table]
+LAUNCH: list[interface.LaunchPart] = [postgres_launch, redis_launch]
+STATUS: list[interface.StatusPart] = [postgres_status, redis_status]
+ROTATION: list[interface.RotationPart] = [postgres_rotation, redis_rotation]
+ENVIRONMENT: list[interface.EnvironmentPart] = [postgres_environment]
+DIFFERENCES: list[interface.DifferencesPart] = [postgres_export, redis_export, proxy_export]
+EXPORT: list[interface.ExportPart] = [postgres_export, redis_export]

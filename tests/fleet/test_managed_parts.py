@@ -1,0 +1,46 @@
+"""Each managed service has the parts that its traits promise. mypy checks their types, through managed/conformance.py."""
+
+import inspect
+from typing import get_type_hints
+
+import pytest
+
+from loggos.fleet.managed import conformance
+from loggos.fleet.managed.interface import Managed
+from loggos.fleet.managed.registry import MANAGED, WITH_TABLES
+
+NEEDS = {
+    "table": lambda managed: managed in WITH_TABLES,
+    "differences": lambda managed: managed in WITH_TABLES,
+    "launch": lambda managed: managed.is_database,
+    "status": lambda managed: managed.is_database,
+    "export": lambda managed: managed.is_database,
+    "rotation": lambda managed: managed.rotates,
+    "environment": lambda managed: managed.has_environment,
+}
+
+
+def shape(function, skipped=0):
+    parameters = list(inspect.signature(function).parameters.values())[skipped:]
+    return inspect.iscoroutinefunction(function), [each.name if each.kind is each.KEYWORD_ONLY else "" for each in parameters]
+
+
+def test_every_kind_of_part_is_checked():
+    assert {name for name in vars(Managed) if name.endswith("_part")} == {"_part", *(f"{part}_part" for part in NEEDS)}
+
+
+@pytest.mark.parametrize("part", NEEDS)
+def test_each_part_fits_its_protocol(part):
+    load = getattr(Managed, f"{part}_part")
+    protocol = get_type_hints(load)["return"]
+    modules = [load(managed) for managed in MANAGED if NEEDS[part](managed)]
+    assert set(modules) == set(getattr(conformance, part.upper())), "list the module in fleet/managed/conformance.py"
+    for module in modules:
+        for name in (name for name in dir(protocol) if not name.startswith("_")):
+            wanted, found = getattr(protocol, name), getattr(module, name)
+            assert isinstance(wanted, property) or shape(found) == shape(wanted, 1), f"{module.__name__}.{name}"
+
+
+def test_a_service_sets_only_traits_that_exist():
+    for managed in MANAGED:
+        assert {name for name in vars(type(managed)) if not name.startswith("_")} <= set(vars(Managed)), managed.noun
