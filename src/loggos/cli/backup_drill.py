@@ -28,6 +28,7 @@ from loggos.operations.backup.drill_health import Protection, failure_remedy, pr
 from loggos.operations.backup.drills import Drill
 from loggos.operations.backup.schedule_client import ScheduleClient, location_of
 from loggos.operations.backup.verify_and_prune import Progress
+from loggos.operations.offsite.status import read_losses
 
 
 def drill(
@@ -100,7 +101,7 @@ def _verdict(database: str, result: Drill) -> str:
         what = f"FAILED in backup {result.backup}" if result.is_damage else "could not be drilled"
         return escape_controls(f"{database}: {what}: {result.error}")
     commits = f"Its last commit is from {format_time(result.last_commit_ms)}" if result.last_commit_ms else ""
-    checked = f"returned in {duration(result.return_ms)}, and was checked after {duration(result.duration_ms)}"
+    checked = f"returned in {duration(result.return_ms + 999)}, and was checked after {duration(result.duration_ms + 999)}"
     return f"{database}: passed. The copy from backup {result.backup} {checked}. {commits}".rstrip(". ") + "."
 
 
@@ -129,11 +130,9 @@ def status(admin: AdminOptions, as_json: JsonOption = False) -> None:
 
 def read_protections(api: AdminClient) -> list[Protection]:
     """Return what a disaster would mean for each database that the user may view, by location."""
-    from loggos.operations.offsite.status import read_losses
-
     found = ScheduleClient(api).destinations()
     losses = read_losses(api) if any(each.databases for each in found) else []
-    return protections(found, {(each.location, each.database): each.lost_ms for each in losses}, time.time_ns() // 1_000_000)
+    return protections(found, losses, time.time_ns() // 1_000_000)
 
 
 def protection_keys(rows: Sequence[Protection]) -> list[dict[str, Any]]:
@@ -145,9 +144,9 @@ def print_protections(rows: Sequence[Protection]) -> None:
     """Print a table of the databases at one location, and why drills have failed or not finished."""
     cells = []
     for row in rows:
-        loss = "unknown" if row.lost_ms is None else f"the last {duration(row.lost_ms)}" if row.lost_ms else "nothing"
+        loss = "unknown" if row.lost_ms is None else f"the last {duration(row.lost_ms + 999)}" if row.lost_ms else "nothing"
         last = f"{row.drill.result} at {format_time(row.drill.wall_ms)}" if row.drill else "none yet"
-        cells.append([row.database, loss, "unknown" if row.return_ms is None else duration(row.return_ms), last])
+        cells.append([row.database, loss, "unknown" if row.return_ms is None else duration(row.return_ms + 999), last])
     if cells:
         show("If all machines were lost:", ["database", "would lose", "return took", "last drill"], cells)
     for row in rows:

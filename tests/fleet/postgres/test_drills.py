@@ -3,15 +3,13 @@
 import json
 import subprocess
 import sys
-import urllib.request
-from base64 import b64encode
 
 import pytest
 
-from loggos.security.profile import load_profile
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
 from tests.fleet.postgres.test_recovery import Primary, explained, refusal
 from tests.fleet.running import running_fleet
+from tests.operations.problems.test_cluster import get
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(1_800), needs_postgres]
@@ -38,12 +36,8 @@ def leftovers(fleet):
     return [name for name in (*workloads, *fleet.cli("fs", "ls", "/").stdout.split()) if "drill" in name]
 
 
-def metrics(fleet):
-    profile = load_profile(fleet.cluster.profile)
-    login = {"Authorization": "Basic " + b64encode(f"{profile.user}:{profile.secret}".encode()).decode()}
-    request = urllib.request.Request(f"https://{profile.consoles[0].rpartition('/')[2]}/metrics", headers=login)
-    with urllib.request.urlopen(request, context=profile.ssl_context()) as response:
-        return response.read().decode()
+def kept(fleet, store):
+    return [each["name"] for each in json.loads(fleet.cli("backup", "ls", store, "--json").stdout)["backups"]]
 
 
 def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path):
@@ -56,7 +50,12 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         passed = json.loads(shown(fleet, "backup", "drill", store, "--json"))["drills"][0]
         assert passed["result"] == "passed" and passed["last_commit_ms"]
         assert database(fleet)["return_ms"] == passed["return_ms"] > 0
-        assert f'loggos_backup_drill_passed{{workload="shop.db",location="{store}"}} 1' in metrics(fleet)
+        assert f'loggos_backup_drill_passed{{workload="shop.db",location="{store}"}} 1' in get(fleet, "/metrics")
+        fleet.cli("user", "add", "operator", cwd=tmp_path)
+        fleet.cli("grant", "operator", "backup")
+        fleet.cli("grant", "operator", "cluster", "--op=describe")
+        profile = f"{tmp_path}/operator.profile"
+        assert "shop" not in shown(fleet, "backup", "--profile", profile) + get(fleet, "/metrics", profile=profile)
 
         # The change keeps the size and the end of the file, which is all that the cluster itself looks at.
         tar = f"/postgres.shop.db/1/base/{primary.archive.backups()[-1].id}/data.tar.snappy"
@@ -71,13 +70,14 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         assert problem["kind"] == "backup_drill_failed" and "barman-cloud-restore failed" in problem["cause"]
         assert "FAILED" in shown(fleet, "backup")
         assert (database(fleet)["lost_ms"], database(fleet)["return_ms"]) == (None, None)
-        assert passed["backup"] in json.loads(fleet.cli("backup", "prune", store, "--keep=1", "--json").stdout)["kept"]
+        assert kept(fleet, store)[:-1] == [passed["backup"]]
 
         shown(fleet, "db", "base-backup", "shop.db")
-        fleet.cli("backup", "schedule", "run")
+        fleet.cli("backup", "schedule", store, "--drill-every=off")
         assert "shop.db: passed" in shown(fleet, "backup", "drill")
         assert not drill_problems(fleet)
-        assert passed["backup"] not in json.loads(fleet.cli("backup", "prune", store, "--keep=1", "--json").stdout)["kept"]
+        fleet.cli("backup", "schedule", "run")
+        assert passed["backup"] not in kept(fleet, store)
         shown(fleet, "backup")
 
         # The drill replays the WAL that has followed the backup, and takes the present query.
@@ -118,3 +118,11 @@ def test_a_drill_gives_way_and_leaves_nothing_when_its_command_is_killed(tmp_pat
         assert "there is no room" in refusal(fleet, "backup", "drill", store)
         assert database(fleet)["drill"] is None and not drill_problems(fleet)
         shown(fleet, "backup")
+
+
+def test_a_restore_shows_its_progress(tmp_path):
+    with explained(running_fleet(1)) as fleet:
+        apply(fleet, tmp_path, SHOP)
+        progress = fleet.cli("db", "restore", "shop.db", "--as", "copy").stderr
+        print(progress)
+        assert "downloading the base backup" in progress and "replaying the WAL" in progress

@@ -11,6 +11,7 @@ from loggos.operations.backup.drills import Drill, DrillRecord, after_drill, nee
 from loggos.operations.backup.schedule import HOUR_MS, Result, Schedule, Status, Step, begun, finished, plan
 from loggos.operations.backup.schedule_health import Destination
 from loggos.operations.backup.state_machine import BackupRow
+from loggos.operations.offsite.status import Loss
 from loggos.operations.problems.model import ProblemList
 from loggos.operations.problems.visibility import visible_to
 from loggos.operations.settings import VALUE_BYTES_MAX
@@ -127,7 +128,7 @@ def test_loss_and_return_are_unknown_without_evidence():
     timeline = Timeline(databases=("a", "b", "c"))
     timeline.run(HOUR_MS, b=FAILS, c=NO_ROOM)
     found = replace(timeline.destination, backups=[BackupRow("b1", "/b", began_wall_ms=START_MS, is_complete=True)])
-    rows = protections([found], {("/b", "a"): 40_000, ("/b", "b"): 0}, START_MS + HOUR_MS)
+    rows = protections([found], [Loss("/b", "a", 40_000), Loss("/b", "b", 0)], START_MS + HOUR_MS)
     assert [(row.lost_ms, row.return_ms) for row in rows] == [(40_000, 5_000), (None, None), (HOUR_MS, None)]
 
 

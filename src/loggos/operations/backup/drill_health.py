@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from loggos.base.durations import duration
@@ -11,6 +11,7 @@ from loggos.node.metrics import label_key
 from loggos.operations.backup.drills import Drill, DrillRecord
 from loggos.operations.backup.schedule import HOUR_MS
 from loggos.operations.backup.schedule_health import Destination
+from loggos.operations.offsite.status import Loss
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.model import Problem
 
@@ -30,8 +31,9 @@ class Protection(NamedTuple):
     unfinished: Drill | None  # a later one
 
 
-def protections(found: Sequence[Destination], shipped: Mapping[tuple[str, str], int | None], now_ms: int) -> list[Protection]:
-    """Return a row for each location and database. `shipped` has, by both, how far the WAL in the store lags behind."""
+def protections(found: Sequence[Destination], losses: Iterable[Loss], now_ms: int) -> list[Protection]:
+    """Return a row for each location and database. `losses` are those of the locations to which the WAL follows."""
+    shipped = {(each.location, each.database): each.lost_ms for each in losses}
     rows = []
     for each in found:
         location = each.status.location
@@ -82,21 +84,34 @@ def _why_overdue(record: DrillRecord, now_ms: int, *, is_busy: bool) -> str:
     return f"it has been due for {duration(max(now_ms - record.due_ms, 0))}: {obstacle}"
 
 
-def _gauge(name: str, help_text: str, read: Callable[[Drill], float | None]) -> MetricSpec[list[Destination]]:
-    def values(found: list[Destination]) -> dict[str, float]:
-        drills = ((database, each.status, record.last) for each in found for database, record in each.status.drills.items())
-        readings = {label_key(database, status.location): read(last) for database, status, last in drills if last}
-        return {key: value for key, value in readings.items() if value is not None}
-
-    return MetricSpec("gauge", f"loggos_backup_drill_{name}", help_text, values, ("workload", "location"))
+def _gauge(name: str, help_text: str, read: Callable[[Protection], float | None]) -> MetricSpec[list[Protection]]:
+    values = lambda rows: {label_key(row.database, row.location): value for row in rows if (value := read(row)) is not None}
+    return MetricSpec("gauge", f"loggos_backup_{name}", help_text, values, ("workload", "location"))
 
 
-DRILL_METRICS: Final = (
-    _gauge("passed", "1 if a database's last restore drill passed, and 0 if it failed.", lambda last: int(not last.error)),
-    _gauge("timestamp_seconds", "When a database's last restore drill passed or failed.", lambda last: last.wall_ms / 1000),
+def _seconds(time_ms: int | None) -> float | None:
+    return None if time_ms is None else time_ms / 1000
+
+
+DATABASE_BACKUP_METRICS: Final = (
     _gauge(
-        "return_seconds",
-        "How long a database took to return in its last restore drill. Absent unless that passed.",
-        lambda last: None if last.error else last.return_ms / 1000,
+        "loss_seconds",
+        "The span of commits that a database would lose with all machines. Absent if unknown.",
+        lambda row: _seconds(row.lost_ms),
+    ),
+    _gauge(
+        "drill_passed",
+        "1 if a database's last restore drill has passed, and 0 if it has failed. Absent before the first.",
+        lambda row: int(not row.drill.error) if row.drill else None,
+    ),
+    _gauge(
+        "drill_timestamp_seconds",
+        "When a database's last restore drill passed or failed, or 0.",
+        lambda row: row.drill.wall_ms / 1000 if row.drill else 0,
+    ),
+    _gauge(
+        "drill_return_seconds",
+        "How long a database took to return in its last restore drill. Absent unless that has passed.",
+        lambda row: _seconds(row.return_ms),
     ),
 )

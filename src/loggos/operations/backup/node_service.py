@@ -30,13 +30,13 @@ from loggos.node.log_listeners import BaseLogListener
 from loggos.node.proposals import Proposer
 from loggos.node.replica import Replica
 from loggos.node.wire import frame
-from loggos.operations.backup.drill_health import DRILL_METRICS, drill_problems
+from loggos.operations.backup.drill_health import Protection, drill_problems, protections
 from loggos.operations.backup.messages import ADMIN, CHUNK_LENGTH, PIECE_BYTES, SOCKET, AnyDataRequest, Begun, FrameType
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule_health import BACKUP_METRICS, Destination, backup_problems
 from loggos.operations.backup.state_machine import BACKUPS, BACKUPS_LEVEL, BackupsStateMachine, BeginBackup, EndBackup
 from loggos.operations.backup.tail import INTERIM_TOKEN
-from loggos.operations.offsite.survey import offsite_problems
+from loggos.operations.offsite.survey import all_losses, offsite_problems
 from loggos.operations.problems.model import Problem
 from loggos.operations.runtime.service import NodeService, ServiceContext
 from loggos.streams.state_machine import STREAMS, StreamsMachine
@@ -94,11 +94,16 @@ class BackupsNodeService(NodeService, BaseLogListener):
         replica.subscribe(BACKUPS, self)
         plan = lambda changed, cluster_ms: self.machine.overdue(cluster_ms)
         self._controller = Controller(self._context.env, replica, BACKUPS, (self.machine.backups,), plan)
-        self._context.metrics.add((*BACKUP_METRICS, *DRILL_METRICS), self.destinations)
+        self._context.metrics.add(BACKUP_METRICS, self.destinations)
 
     def destinations(self) -> list[Destination]:
         """Return the backups, the schedule and the status of each location."""
         return read_destinations(self._replica.registry)
+
+    def protections(self) -> list[Protection]:
+        """Return what a disaster would mean for each database."""
+        now_ms = self._context.env.clock.wall_ms()
+        return protections(self.destinations(), all_losses(self._replica.registry, now_ms), now_ms)
 
     def problems(self) -> list[Problem]:
         now_ms = self._context.env.clock.wall_ms()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from datetime import date, timedelta
+from typing import Final, NamedTuple
 
 from loggos.base.errors import ConfigError
 from loggos.operations.backup.manifest import ALL_WORKLOADS, Manifest, Piece
@@ -14,6 +15,9 @@ from loggos.operations.backup.repository_lock import RepositoryLock
 from loggos.operations.backup.store import DeleteDeniedError, StoreError
 from loggos.operations.backup.tail import plan_trimming
 from loggos.operations.backup.transfers import in_order
+
+# A backup that is kept beyond `keep` may stay for ever, so the WAL that has followed it is kept only for so long.
+_SPARED_TAIL: Final = timedelta(days=30)
 
 Progress = Callable[[str, int, int], None]  # receives the name of a step, the bytes that it has done, and its estimated total
 
@@ -207,7 +211,9 @@ def _plan(repository: Repository, keep: int, also_keep: Collection[str], on_prog
         for piece in _manifest_to_keep(repository, name, sizes).pieces():
             unused.pop(piece.sha256, None)
         on_progress()
-    trimming = plan_trimming(repository, kept)  # Its manifests must be deleted before their objects.
+    since = f"{date.fromisoformat(kept[-1][:8]) - _SPARED_TAIL:%Y%m%d}"
+    trimming = plan_trimming(repository, [name for name in kept if name >= min(first_kept, since)])
+    # The manifests in `outdated` must be deleted before their objects.
     by_path = trimming.outdated | {object_path(sha256): size for sha256, size in unused.items() if sha256 not in trimming.needed}
     return _Plan(Pruned(kept, removed, sum(by_path.values())), by_path, "" if last_verified.isdisjoint(removed) else newest)
 

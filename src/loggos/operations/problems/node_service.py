@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from loggos.base.errors import NotReadyError
 from loggos.base.ids import NodeId
 from loggos.node.replica import Replica
+from loggos.operations.backup.drill_health import DATABASE_BACKUP_METRICS, Protection
 from loggos.operations.problems.exchange import Exchange, Reports
 from loggos.operations.problems.grouping import folded
 from loggos.operations.problems.messages import TimedReport
@@ -48,6 +49,11 @@ class ProblemsNodeService(NodeService):
         self._exchange = Exchange(send, lambda: self._checks.own_report(), self._reports)
         self._node.settings.on_message = self._exchange.receive  # a listener of its own would cost every batch time
         self._node.member.metrics.add(PROBLEM_METRICS, lambda: self._exported)
+        self._node.member.metrics.add(DATABASE_BACKUP_METRICS, self._exported_protections)
+
+    def _exported_protections(self) -> list[Protection]:
+        names = {each.name for each in self._exported.workloads if each.database}
+        return [each for each in self._node.backups.protections() if each.database in names] if names else []
 
     @cached_property
     def _checks(self) -> ProblemChecks:
