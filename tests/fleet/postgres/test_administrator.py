@@ -105,8 +105,8 @@ def test_a_tunnel_serves_many_clients_until_its_grant_is_revoked(fleet, tmp_path
         query(url, "CREATE TABLE wide AS SELECT repeat(md5(n::text), 30) FROM generate_series(1, 5000) n")
         with ThreadPoolExecutor(8) as pool:
             assert {len(rows) for rows in pool.map(query, [url] * 8, ["TABLE wide LIMIT 1000"] * 8)} == {1000}
-            sleeping = pool.submit(idle.execute, "SELECT pg_sleep(800)")
-            wait_for(lambda: query(url, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+            sleeping = pool.submit(idle.execute, "SELECT pg_sleep(240)")
+            wait_for(lambda: query(url, "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
             idle.cancel()
             assert isinstance(sleeping.exception(), psycopg.errors.QueryCanceled)
         subprocess.run([find_programs() / "pg_dump", "-Fd", "-j2", "-f", tmp_path / "dump", url], check=True)
