@@ -121,7 +121,7 @@ class SessionClient:
         self._raw_mode = ExitStack()
         self._notes = {""}
 
-    def open(self, route: str, **arguments: object) -> None:
+    def open(self, route: str, **arguments: Any) -> None:
         """Start the command. Raises the errors of `FleetClient.call`."""
         term = os.environ.get("TERM", "xterm") if self._has_terminal else ""
         self._api.call_through_election(route, name=self._name, id=self._id, window=self._window(), term=term, **arguments)
