@@ -131,5 +131,5 @@ class CounterReader:
         login = self._instance.server.libpq("postgres")
         login |= {"PGOPTIONS": _OPTIONS, "PGAPPNAME": "loggos-health", "PGCONNECT_TIMEOUT": "10"}
         pipe = subprocess.PIPE
-        command = [self._instance.bin / "psql", "-XAtqw"]
+        command = [str(self._instance.bin / "psql"), "-XAtqw"]
         return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, env=login, errors="replace")

@@ -136,13 +136,13 @@ def _with_evidence(view: DatabaseView, reports: dict[int, Report], stale: list[i
         remedy = f"See `loggos fleet logs {name}`. If its machine is neither overloaded nor cut off, restart the database"
         found[UNCHECKED] = Finding(UNCHECKED, f"The health of database {name} is unknown", cause, remedy)
     view = replace(view, problems=tuple(found.values()))
-    if view.primary is None:
+    if (primary := view.primary) is None:
         return view
-    report = reports.get(view.primary.replica)
+    report = reports.get(primary.replica)
     if report is None:
         view = replace(view, unchecked=f"An earlier release started its primary. Checks begin at `loggos fleet restart {name}`.")
     else:
-        view = replace(view, wrote_ms=report.wrote_ms, activity=None if view.primary.replica in stale else report.activity)
+        view = replace(view, wrote_ms=report.wrote_ms, activity=None if primary.replica in stale else report.activity)
     if not view.is_writable:
         return view
     state = next((state for kind, state in _STATES.items() if kind in found), "")

@@ -118,12 +118,14 @@ PROBLEM_METRICS: Final[tuple[MetricSpec[Survey], ...]] = (
         lambda db: None if db.state == "unknown" else int(db.is_writable),
     ),
     _of_databases(
-        "loggos_fleet_database_size_bytes", "The size of a database's data.", lambda db: db.activity and db.activity.data_bytes
+        "loggos_fleet_database_size_bytes",
+        "The size of a database's data.",
+        lambda db: db.activity.data_bytes if db.activity else None,
     ),
     _of_databases(
         "loggos_fleet_database_connections",
         "Connections to a database's primary.",
-        lambda db: db.activity and db.activity.connections,
+        lambda db: db.activity.connections if db.activity else None,
     ),
     _of_databases(
         "loggos_fleet_database_lag_bytes", "WAL that a database's slowest standby has yet to replay.", lambda db: db.lag_bytes
