@@ -19,7 +19,7 @@ KEYS = {
     "`[service.NAME]`": set(SERVICE_KEYS),
     "`autoscale`": set(AUTOSCALE_KEYS),
     "`[task.NAME]`": set(TASK_KEYS),
-    "`[postgres.NAME]`": set(POSTGRES_KEYS) - set(SHARED_KEYS) | {"memory"},
+    "`[postgres.NAME]`": set(POSTGRES_KEYS) - set(SHARED_KEYS) | {"memory", "roles"},
     "`[queue.NAME]`": set(QUEUE_KEYS),
     "`[proxy]`": set(PROXY_KEYS) - set(SHARED_KEYS),
 }
