@@ -60,6 +60,11 @@ def test_a_bad_role_is_refused(line, reason):
         database(line)
 
 
+def test_a_databases_roles_are_not_the_clusters():
+    spec = database('roles.feed = "replication"\nsettings.wal_level = "logical"')
+    assert (spec.database_roles, spec.roles) == ((("feed", "replication"),), ())
+
+
 def test_roles_need_level_7_and_the_export_withholds_the_owners_password(tmp_path):
     web, db = parse_fleet_file(REPORTING, Path("fleet.toml")).specs
     assert (web.uses, web.used_roles) == (("shop.db",), (("shop.db", "reports"),))

@@ -54,12 +54,11 @@ def _read_settings(section: Section, _: WorkloadSpec) -> Pairs:
 
 
 def _read_roles(section: Section, spec: WorkloadSpec) -> Pairs:
-    assert spec.postgres is not None
     roles = section.table("roles")
     for name, access in roles.values.items():
         if problem := role_problem(name, access):
             raise roles.error(name, problem)
-        if access == "replication" and ("wal_level", "logical") not in spec.postgres.settings:
+        if access == "replication" and ("wal_level", "logical") not in _read_settings(section, spec):
             raise roles.error(name, 'logical replication needs another setting: add settings.wal_level = "logical"')
     return tuple(sorted((name, str(access)) for name, access in roles.values.items()))
 
