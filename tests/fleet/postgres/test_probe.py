@@ -25,6 +25,7 @@ from tests.waiting import wait_for
 
 pytestmark = needs_postgres
 PASSWORDS = {"postgres": "admin", "app": "owner"}
+AS_ADMIN = "user=postgres password=admin sslmode=disable"
 
 
 class Plain:
@@ -224,6 +225,30 @@ def test_damage_outlasts_a_crash_and_ends_with_its_repair(db, offset):
     db.until()
     db.launch()
     assert not db.probe.check(next(db.clock)).findings
+
+
+@pytest.mark.slow
+def test_a_standby_reports_its_own_damage(db):
+    path = db.admin("CREATE TABLE public.u AS SELECT generate_series(1, 2000); SELECT pg_relation_filepath('public.u')")
+    standby = Plain(db.volume, free_ports(1)[0], db.server.version)
+    standby.data = db.volume / "standby"
+    standby.run("pg_basebackup", "-R", "--checkpoint=fast", "-d", f"host=127.0.0.1 port={db.server.port} {AS_ADMIN}")
+    with (standby.data / path).open("r+b") as file:
+        file.seek(12_000)
+        file.write(b"damage")
+    standby.run("pg_ctl", "start", "--log=standby.log", f"--options=-p {standby.server.port}")
+    standby.launch()
+    try:
+        standby.until(is_proven=False)
+        with pytest.raises(DatabaseError, match="invalid page"):
+            standby.admin("TABLE public.u")
+        standby.until(evidence.DAMAGED, is_proven=False)
+        wait_for(lambda: "table public.u" in standby.until(evidence.DAMAGED, is_proven=False).findings[0].cause)
+        db.admin("DROP TABLE public.u")
+        standby.until(is_proven=False)
+    finally:
+        standby.probe.reader.close()
+        standby.run("pg_ctl", "stop", "--mode=immediate")
 
 
 @pytest.mark.slow
