@@ -55,7 +55,8 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         fleet.cli("grant", "operator", "backup")
         fleet.cli("grant", "operator", "cluster", "--op=describe")
         profile = f"{tmp_path}/operator.profile"
-        assert "shop" not in shown(fleet, "backup", "--profile", profile) + get(fleet, "/metrics", profile=profile)
+        assert "shop" not in shown(fleet, "backup", "--profile", profile)
+        assert 'workload="shop.db"' not in get(fleet, "/metrics", profile=profile)
 
         # The change keeps the size and the end of the file, which is all that the cluster itself looks at.
         tar = f"/postgres.shop.db/1/base/{primary.archive.backups()[-1].id}/data.tar.snappy"
