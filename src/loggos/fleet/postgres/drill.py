@@ -181,7 +181,8 @@ def main() -> None:
             archive.last_generation()  # An outage of Loggos files would look like damage.
             raise
     except DatabaseError as error:
-        report = Report(error.cause if isinstance(error, GapError) else str(error), not _NOT_THE_BACKUP.search(str(error)))
+        cause = error.cause if isinstance(error, GapError) else re.sub("^(psql|postgres) failed: .*FATAL: ", "", str(error))
+        report = Report(cause, is_damage=not _NOT_THE_BACKUP.search(cause))
     _send(Message(report=report))
 
 
