@@ -53,16 +53,19 @@ CHANGES = {
     "added": lambda top, number: (top / f"upload{number}").write_text(""),
     "removed": rotate,
     "shortened": lambda top, number: os.truncate(top / "live", (top / "live").stat().st_size - 1),
+    "rewritten": lambda top, number: (top / "status").write_text("" if number % 3 == 0 else "1" * number),
     "two logs": lambda top, number: append(top, number, ("live", "log")),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_volume_that_keeps_changing_gets_no_copy(volume, change):
+def test_a_volume_that_keeps_changing_gets_a_copy_that_is_not_complete(volume, change):
     (volume / "live").write_text("0" * 100)
-    with pytest.raises(ValueError, match=r"changed while it was read.*backup_paths"):
+    with pytest.raises(ValueError, match=r"changed while they were read.*backup_paths"):
         copied(volume, CHANGES[change])
+    unpack(volume.with_name("copy.tar.gz"), volume.with_name("target"))
+    assert (volume.with_name("target") / "dumps/last").read_text() == "0000"
 
 
 @pytest.mark.slow
@@ -76,7 +79,7 @@ def test_a_write_that_changes_no_size_or_time_is_found(volume):
         os.utime(archive, (1, 1))
         yield from (top, top / "log")
 
-    with pytest.raises(ValueError, match="'log' changed"):
+    with pytest.raises(ValueError, match="such as 'log'"):
         pack(archive, volume, entries)
 
 

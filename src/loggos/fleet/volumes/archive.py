@@ -2,8 +2,8 @@
 
     python -m loggos.fleet.volumes.archive pack|unpack ARCHIVE DIRECTORY [PATH ...]
 
-The volume's task keeps running, so a copy counts only if it has the files as they were at one moment. No file may appear, vanish
-or change during the read. Each is read a second time, because times do not show every write, such as one through mmap.
+The volume's task keeps running, so a copy is complete only if it has the files as they were at one moment. No file may appear,
+vanish or change during the read. Each is read twice, because times do not show every write, such as one through mmap.
 
 A file may grow, like a log, since the copy then has its earlier state. If several grow, two equal scans must show that their
 sizes belong to one moment.
@@ -27,11 +27,17 @@ from typing import IO, Final, NamedTuple, cast
 
 from loggos.fleet.code.archive import DISK_RESERVE_BYTES
 
+CHANGED: Final = "files changed while they were read"
 ATTEMPTS: Final = 3
 PAUSE_S: Final = 0.1  # before the second attempt, and twice that before the third
 CHUNK_BYTES: Final = 1 << 20
+_VANISHED: Final = (FileNotFoundError, IsADirectoryError, NotADirectoryError)
 
 Entries = Callable[[Path], Iterator[Path]]
+
+
+class ChangedError(ValueError):
+    """Files have changed in every attempt. The archive has the last one."""
 
 
 class _State(NamedTuple):
@@ -41,7 +47,13 @@ class _State(NamedTuple):
     mtime_ns: int
 
     def extends(self, earlier: _State) -> bool:
-        return stat.S_ISREG(self.mode) and (self.inode, self.mode) == (earlier.inode, earlier.mode) and self.size > earlier.size
+        """A file that was empty does not count, because that is how a rewrite in place begins."""
+        is_same_file = stat.S_ISREG(self.mode) and (self.inode, self.mode) == (earlier.inode, earlier.mode)
+        return is_same_file and self.size > earlier.size > 0
+
+
+def _state_of(status: os.stat_result) -> _State:
+    return _State(status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns)
 
 
 def _entries(top: Path) -> Iterator[Path]:
@@ -82,24 +94,16 @@ def _scan(top: Path, paths: Sequence[str], entries: Entries) -> dict[str, _State
             if stat.S_ISDIR(status.st_mode):  # its time also changes with files that are not copied
                 states[name] = _State(status.st_ino, status.st_mode, 0, 0)
             elif stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
-                states[name] = _State(status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns)
+                states[name] = _state_of(status)
     return states
 
 
-def _chunks(path: Path, size: int) -> Iterator[bytes]:
-    """Yield the first `size` bytes of a file. Raises EOFError if it has fewer."""
-    with path.open("rb") as file:
-        while size:
-            if not (chunk := file.read(min(CHUNK_BYTES, size))):
-                raise EOFError
-            size -= len(chunk)
-            yield chunk
-
-
 def _write_entry(output: IO[bytes], top: Path, name: str, state: _State) -> int:
-    """Write a file, directory or link, and return the checksum of its content."""
+    """Write a file, directory or link, and return the checksum of its content. Raises _VANISHED before it writes anything."""
     path = top / name
     status = path.lstat()
+    if stat.S_IFMT(status.st_mode) != stat.S_IFMT(state.mode):
+        raise FileNotFoundError(name)
     entry = tarfile.TarInfo(name)
     entry.mode = stat.S_IMODE(status.st_mode)
     entry.mtime = int(status.st_mtime)
@@ -111,39 +115,46 @@ def _write_entry(output: IO[bytes], top: Path, name: str, state: _State) -> int:
         entry.linkname = os.readlink(path) if entry.issym() else ""
         output.write(entry.tobuf())
         return 0
-    entry.size = state.size
-    output.write(entry.tobuf())
     checksum = 0
-    for chunk in _chunks(path, state.size):
-        _check_space(output)
-        output.write(chunk)
-        checksum = zlib.crc32(chunk, checksum)
+    with path.open("rb") as file:
+        now = _state_of(os.fstat(file.fileno()))
+        entry.size = state.size if now.extends(state) else now.size  # a replaced file stays whole, in case this attempt is kept
+        output.write(entry.tobuf())
+        for offset in range(0, entry.size, CHUNK_BYTES):
+            _check_space(output)
+            size = min(CHUNK_BYTES, entry.size - offset)
+            chunk = file.read(size).ljust(size, b"\0")  # the header has promised this size
+            output.write(chunk)
+            checksum = zlib.crc32(chunk, checksum)
     output.write(bytes(-entry.size % tarfile.BLOCKSIZE))
     return checksum
 
 
-def _checksum(path: Path, size: int) -> int:
+def _begins_with(path: Path, size: int, expected: int) -> bool:
+    """Return whether the first `size` bytes of a file have the `expected` checksum."""
     checksum = 0
-    for chunk in _chunks(path, size):
-        checksum = zlib.crc32(chunk, checksum)
-    return checksum
+    with suppress(*_VANISHED), path.open("rb") as file:
+        while size and (chunk := file.read(min(CHUNK_BYTES, size))):
+            checksum = zlib.crc32(chunk, checksum)
+            size -= len(chunk)
+    return not size and checksum == expected
 
 
 def _try_packing(archive: Path, top: Path, scan: Callable[[], dict[str, _State]]) -> list[str]:
-    """Write the archive, and return the names whose changes have spoilt it."""
+    """Write the archive, and return the names whose changes have spoilt it. It can be unpacked in any case."""
     before = scan()
     was_still = scan() == before
-    checksums = {}
-    try:
-        with gzip.open(archive, "wb", compresslevel=1) as output:
-            for name, state in before.items():
-                checksums[name] = _write_entry(cast(IO[bytes], output), top, name, state)
-            output.write(bytes(2 * tarfile.BLOCKSIZE))
+    checksums: dict[str, int] = {}
+    with gzip.open(archive, "wb", compresslevel=1) as output:
         for name, state in before.items():
-            if stat.S_ISREG(state.mode) and _checksum(top / name, state.size) != checksums[name]:
-                return [name]
-    except (EOFError, FileNotFoundError, IsADirectoryError, NotADirectoryError):
-        return [name]
+            parent = os.path.dirname(name) or "."
+            if name == "." or (parent in checksums and stat.S_ISDIR(before[parent].mode)):
+                with suppress(*_VANISHED):
+                    checksums[name] = _write_entry(cast(IO[bytes], output), top, name, state)
+        output.write(bytes(2 * tarfile.BLOCKSIZE))
+    for name, state in before.items():
+        if name not in checksums or (stat.S_ISREG(state.mode) and not _begins_with(top / name, state.size, checksums[name])):
+            return [name]
     after = scan()
     changed = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
     have_grown = all(name in before and name in after and after[name].extends(before[name]) for name in changed)
@@ -151,7 +162,7 @@ def _try_packing(archive: Path, top: Path, scan: Callable[[], dict[str, _State]]
 
 
 def pack(archive: Path, top: Path, entries: Entries = _entries, paths: Sequence[str] = ()) -> None:
-    """Write a directory, or some `paths` in it, into an archive. Raises ValueError if they keep changing.
+    """Write a directory, or some `paths` in it, into an archive. Raises ChangedError if they keep changing.
 
     Sockets, pipes and devices are left out.
     """
@@ -159,8 +170,8 @@ def pack(archive: Path, top: Path, entries: Entries = _entries, paths: Sequence[
         time.sleep(PAUSE_S * attempt)
         if not (changed := _try_packing(archive, top, partial(_scan, top, paths, entries))):
             return
-    raise ValueError(
-        f"{changed[0]!r} changed while it was read, in the last of {ATTEMPTS} attempts, so the copy was discarded: "
+    raise ChangedError(
+        f"{CHANGED}, such as {changed[0]!r}, so the copy may be inconsistent: "
         "have the `backup` command write a file that nothing else changes, and name it in `backup_paths`"
     )
 
@@ -208,4 +219,6 @@ if __name__ == "__main__":
         else:
             unpack(Path(sys.argv[2]), Path(sys.argv[3]))
     except (OSError, ValueError, EOFError, tarfile.TarError, zlib.error) as failure:
+        if sys.argv[1] == "pack" and not isinstance(failure, ChangedError):
+            os.truncate(sys.argv[2], 0)  # so that no file's name in the message can make the agent keep it
         sys.exit(str(failure))

@@ -36,7 +36,7 @@ def preparations(registry: StateMachineRegistry) -> list[Preparation]:
     specs = [fleet.spec_of(row) for row in fleet.workloads if not row.is_removed] if fleet else []
     loss = "may lack the latest commits of database"
     copied = {volume.workload for volume in fleet.volumes if backup_settings(fleet, volume)} if fleet else set()
-    copies = [Preparation("volume.copy", name, COPY_S + 30, f"has no current copy of {name}") for name in sorted(copied)]
+    copies = [Preparation("volume.copy", name, COPY_S + 30, f"has no complete copy of {name}") for name in sorted(copied)]
     routes = {spec.name: managed_of(spec).flush_route for spec in specs}
     return copies + [Preparation(route, name, FLUSH_S, f"{loss} {name}") for name, route in routes.items() if route]
 

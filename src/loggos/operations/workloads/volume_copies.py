@@ -1,7 +1,7 @@
 """Copies a node's volumes into Loggos files before a backup, which then carries them, and fills restored volumes from there.
 
 The agent may be unable to read a volume, so helpers of the runner pack and unpack it. Their archive passes through the runner's
-downloads. Each volume has one copy, which the next replaces atomically, unless its files changed while they were read.
+downloads. Each volume has one copy, which the next replaces atomically.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from loggos.fleet.runner.helpers import FIRST_HELPER
 from loggos.fleet.runner.interface import Launch, VolumeMount
 from loggos.fleet.runner.volumes import PARTIAL
 from loggos.fleet.table_rows import Task, Volume, VolumeState
+from loggos.fleet.volumes.archive import CHANGED
 from loggos.fleet.volumes.copies import COPY_S, backup_settings, copy_path, spec_of_volume
 from loggos.node.api import ApiError, Arguments, Call, Route
 
@@ -128,8 +129,11 @@ class VolumeCopies:
             raise LoggosError("its service has changed meanwhile")
         paths = await self._make_consistent(volume, spec, settings)
         with self._archive(volume) as archive:
-            await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths)
-            await self._store.in_thread(lambda files: files.put_file(copy_path(volume), archive))
+            failure = await self._run_archiver("pack", archive, volume.directory, volume, spec, *paths)
+            if not failure or (CHANGED in failure and archive.stat().st_size):  # or a busy volume would have no copy at all
+                await self._store.in_thread(lambda files: files.put_file(copy_path(volume), archive))
+        if failure:
+            raise LoggosError(failure)
 
     async def _restore(self, call: Call, arguments: RestoreVolumes) -> dict[str, int]:
         """Replace volumes by their copies, and return when each copy was made, by label."""
@@ -181,7 +185,8 @@ class VolumeCopies:
             with self._archive(volume) as archive:
                 await self._store.in_thread(lambda files: files.get_file(volume.source, archive))
                 await self._runner.create_volume(partial)
-                await self._run_archiver("unpack", archive, partial, volume, spec)
+                if failure := await self._run_archiver("unpack", archive, partial, volume, spec):
+                    raise LaunchError(failure)
             await self._runner.complete_volume(volume.directory)
         except LaunchError:
             await self._runner.delete_volume(partial)
@@ -198,8 +203,8 @@ class VolumeCopies:
         finally:
             path.unlink(missing_ok=True)
 
-    async def _run_archiver(self, action: str, archive: Path, key: str, volume: Volume, spec: WorkloadSpec, *paths: str) -> None:
-        """Run it as a `prepare`, which is outside a container, but has the rights of all its users."""
+    async def _run_archiver(self, action: str, archive: Path, key: str, volume: Volume, spec: WorkloadSpec, *paths: str) -> str:
+        """Return why it has failed, or "". It is a `prepare`, which is outside a container, but has the rights of its users."""
         directory = str(self._runner.layout.volume(key))
         launch = replace(
             _helper(volume, spec),
@@ -211,8 +216,7 @@ class VolumeCopies:
             volumes=(VolumeMount(key, volume.name, is_shared=True),),
             run_ms=ARCHIVE_MS_MAX,
         )
-        if failure := await self._runner.run_helper(launch):
-            raise LaunchError(failure)
+        return await self._runner.run_helper(launch)
 
 
 def _helper(volume: Volume, spec: WorkloadSpec) -> Launch:

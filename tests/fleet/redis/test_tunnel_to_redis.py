@@ -1,0 +1,22 @@
+"""`loggos db tunnel` before a Redis."""
+
+import shutil
+import subprocess
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from tests.fleet.postgres.kit import apply
+from tests.fleet.postgres.test_administrator import tunnel
+from tests.fleet.running import running_fleet
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not shutil.which("redis-cli"), reason="Redis is not installed")
+def test_the_url_of_a_tunnel_signs_in_to_redis(tmp_path):
+    with running_fleet(1, secure=True) as fleet:
+        apply(fleet, tmp_path, "[redis.cache]")
+        with tunnel(fleet, name="cache") as (url, _):
+            (authority,) = parse_qs(urlsplit(url).query)["ssl_ca_certs"]
+            command = ["redis-cli", "--no-auth-warning", "-u", url.partition("?")[0], "--cacert", authority, "ping"]
+            assert subprocess.check_output(command, text=True, timeout=120).strip() == "PONG"
