@@ -53,7 +53,7 @@ CHANGES = {
     "added": lambda top, number: (top / f"upload{number}").write_text(""),
     "removed": rotate,
     "shortened": lambda top, number: os.truncate(top / "live", (top / "live").stat().st_size - 1),
-    "rewritten": lambda top, number: (top / "status").write_text("" if number % 3 == 0 else "1" * number),
+    "rewritten": lambda top, number: (top / "status").write_text("" if number % 3 == 0 else str(number) * number),
     "two logs": lambda top, number: append(top, number, ("live", "log")),
 }
 
