@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.postgres import evidence
 from loggos.fleet.postgres.credentials import Credentials
+from loggos.fleet.postgres.damage import damaged_files
 from loggos.fleet.postgres.logins import Logins
 from loggos.fleet.postgres.probe import ROUND_S, WRITE_S, Probe
 from loggos.fleet.postgres.programs import DatabaseError, installed_versions
@@ -228,24 +229,51 @@ def test_damage_outlasts_a_crash_and_ends_with_its_repair(db, offset):
 
 
 @pytest.mark.slow
-def test_a_standby_reports_its_own_damage(db):
-    path = db.admin("CREATE TABLE public.u AS SELECT generate_series(1, 2000); SELECT pg_relation_filepath('public.u')")
+def test_pages_that_pg_basebackup_skips_are_checked_by_their_headers(server):
+    changes = {"later": (4, b"\xf0\xff\xff\x7f"), "headless": (0, bytes(512)), "unused": (0, bytes(8_192))}
+    create = "CREATE TABLE public.{0} AS SELECT generate_series(1, 2000); SELECT pg_relation_filepath('public.{0}'); CHECKPOINT"
+    paths = {name: server.admin(create.format(name)) for name in changes}
+    for name, (offset, data) in changes.items():
+        with (server.data / paths[name]).open("r+b") as file:
+            file.seek(8_192 + offset)
+            file.write(data)
+    found = damaged_files(server)
+    server.admin("DROP TABLE public.later, public.headless, public.unused")
+    assert set(found) == {paths["later"], paths["headless"]}
+
+
+@pytest.mark.slow
+def test_a_standby_reports_its_own_damage_also_in_a_page_that_is_newer_than_the_last_checkpoint(db):
     standby = Plain(db.volume, free_ports(1)[0], db.server.version)
     standby.data = db.volume / "standby"
     standby.run("pg_basebackup", "-R", "--checkpoint=fast", "-d", f"host=127.0.0.1 port={db.server.port} {AS_ADMIN}")
-    with (standby.data / path).open("r+b") as file:
-        file.seek(12_000)
-        file.write(b"damage")
-    standby.run("pg_ctl", "start", "--log=standby.log", f"--options=-p {standby.server.port}")
+    options = f"-p {standby.server.port} --shared_buffers=1MB --log_replication_commands=on"
+    standby.run("pg_ctl", "start", "--log=standby.log", f"--options={options}")
     standby.launch()
+
+    def after_checkpoint():
+        db.admin("CHECKPOINT")
+        return standby.probe.check(next(standby.clock)).findings
+
     try:
+        path = db.admin("CREATE TABLE public.u AS SELECT generate_series(1, 50000); SELECT pg_relation_filepath('public.u')")
+        wait_for(lambda: standby.admin("SELECT to_regclass('public.u')"))
+        with (standby.data / path).open("r+b") as file:
+            file.seek(12_000)
+            file.write(b"damage")
         standby.until(is_proven=False)
         with pytest.raises(DatabaseError, match="invalid page"):
             standby.admin("TABLE public.u")
         standby.until(evidence.DAMAGED, is_proven=False)
-        wait_for(lambda: "table public.u" in standby.until(evidence.DAMAGED, is_proven=False).findings[0].cause)
+
+        def has_begun_three_checks():
+            assert standby.probe.check(next(standby.clock)).findings
+            return (db.volume / "standby.log").read_text().count("replication command: BASE_BACKUP") >= 3
+
+        wait_for(has_begun_three_checks)
+        wait_for(lambda: "table public.u" in after_checkpoint()[0].cause)
         db.admin("DROP TABLE public.u")
-        standby.until(is_proven=False)
+        wait_for(lambda: not after_checkpoint())
     finally:
         standby.probe.reader.close()
         standby.run("pg_ctl", "stop", "--mode=immediate")

@@ -8,11 +8,12 @@ from __future__ import annotations
 import logging
 import os
 import re
+import struct
 import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
+from math import inf
 from pathlib import Path
 from threading import Thread
 from typing import TYPE_CHECKING, Final
@@ -32,9 +33,18 @@ CHECK_S: Final = 60  # between two checks of all pages, so that even a failure t
 CHECK_SHARE: Final = 0.1  # of the time that checks may take
 NAMED_MAX: Final = 5
 _PAGE_BYTES: Final = 8_192
-_RELATION_FILE: Final = re.compile(r"\d+(_fsm|_vm)?(\.\d+)?")
+_RELATION_FILE: Final = re.compile(r"(\d+)(_fsm|_vm)?(\.\d+)?")
 _OPTIONS: Final = "-c lc_messages=C -c client_min_messages=warning -c wal_sender_timeout=0"
-_POSITION: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END"
+_PAGE: Final = struct.Struct(f"=II6xH{_PAGE_BYTES - 16}x")  # the two halves of its WAL position, and pd_upper
+_POSITION: Final = """
+SELECT CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn())
+            ELSE pg_current_wal_insert_lsn() END - '0/0'
+"""
+# A check skips the pages that have changed since its checkpoint. A standby cannot make one, and has only its primary's last.
+_CHECKPOINT_MS: Final = """
+SELECT (extract(epoch FROM CASE WHEN pg_is_in_recovery() THEN checkpoint_time ELSE now() END) * 1000)::bigint
+FROM pg_control_checkpoint()
+"""
 _RELATION: Final = """
 SELECT pg_describe_object('pg_class'::regclass, oid, 0) FROM pg_class
 WHERE oid = pg_filenode_relation(0, {node}) AND pg_relation_filepath(oid) = '{path}'
@@ -62,7 +72,7 @@ class Damage:
         self._worker = Thread()
         self._due_s = 0.0
         self._places: tuple[str, ...] | None = None  # the result of a check that has ended
-        self._began_ms = 0
+        self._checkpoint_ms = 0  # that check has covered the pages from before this time
         self._checks = 0  # since the damage became known to this process
 
     def check(self, counters: Counters, now_s: float) -> None:
@@ -71,13 +81,12 @@ class Damage:
             self._state = replace(self._state, failed_ms=counters.damaged_ms, is_damaged=True)
         if not self._worker.is_alive():
             if self._places is not None:
-                is_repaired = not self._places and self._checks > 1 and self._state.failed_ms < self._began_ms
+                is_repaired = not self._places and self._checks > 1 and self._state.failed_ms < self._checkpoint_ms
                 self._state = replace(self._state, is_damaged=not is_repaired, places=self._places)
                 self._checks = 0 if is_repaired else self._checks
                 self._places = None
             if self._state.is_damaged and now_s >= self._due_s:
                 self._checks += 1
-                self._began_ms = time.time_ns() // 1_000_000
                 self._worker = Thread(target=self._check_pages, args=(now_s,), daemon=True)
                 self._worker.start()
         if self._state != self._saved:
@@ -105,6 +114,7 @@ class Damage:
     def _check_pages(self, now_s: float) -> None:
         began_s = time.monotonic()
         try:
+            self._checkpoint_ms = int(self._instance.server.sql(_CHECKPOINT_MS, database="postgres"))
             self._places = tuple(dict.fromkeys(map(self._describe, damaged_files(self._instance)[:NAMED_MAX])))
         except (DatabaseError, OSError) as error:
             logger.warning("the pages cannot be checked: %s", error)
@@ -129,18 +139,30 @@ def damaged_files(instance: Instance) -> list[str]:
     files = re.findall(r'checksum verification failed in file "(?:\./)?(.*?)"', output)
     if done.returncode and not files:
         raise DatabaseError(f"the page checksums cannot be verified: {' '.join(output.split())}")
-    # pg_basebackup skips a page that claims to be newer than the backup, as one with a damaged header does.
-    paths = (*instance.data.glob("base/[0-9]*/*"), *instance.data.glob("global/*"))
-    claims = {path: _highest_position(path) for path in paths if _RELATION_FILE.fullmatch(path.name)}
-    present = int(instance.server.sql(_POSITION, database="postgres").partition("/")[0], 16)
-    files += [str(path.relative_to(instance.data)) for path, claimed in claims.items() if claimed > present]
-    return sorted(set(files))
+    return sorted({*files, *_files_with_bad_headers(instance)})
 
 
-def _highest_position(path: Path) -> int:
-    """Return the upper 32 bits of the highest WAL position in the headers of a file's pages."""
+def _files_with_bad_headers(instance: Instance) -> list[str]:
+    """pg_basebackup skips a page whose header claims that it is newer than the backup, or that it has never been used."""
+    paths = {*instance.data.glob("base/[0-9]*/*"), *instance.data.glob("global/*")}
+    # An unlogged relation has an init fork. It is in no backup, and its positions are made up.
+    suspects = [
+        path for path in paths if (name := _RELATION_FILE.fullmatch(path.name)) and path.with_name(f"{name[1]}_init") not in paths
+    ]
+    for _ in range(2):  # A page that is being written may be read torn.
+        claims = {path: _highest_position(path) for path in suspects}
+        present = int(instance.server.sql(_POSITION, database="postgres"))
+        suspects = [path for path, claimed in claims.items() if claimed > present]
+    return [str(path.relative_to(instance.data)) for path in suspects]
+
+
+def _highest_position(path: Path) -> float:
+    """Return the highest WAL position in the headers of a file's pages, or infinity if a page has content but no header."""
     highest = 0
-    with suppress(FileNotFoundError), path.open("rb") as file:
-        for pages in iter(partial(file.read, 128 * _PAGE_BYTES), b""):
-            highest = max(highest, 0, *memoryview(pages)[: len(pages) // 4 * 4].cast("I")[:: _PAGE_BYTES // 4])
+    with suppress(FileNotFoundError), path.open("rb", buffering=128 * _PAGE_BYTES) as file:
+        while len(page := file.read(_PAGE_BYTES)) == _PAGE_BYTES:
+            high, low, upper = _PAGE.unpack(page)
+            if not upper and page.count(0) < _PAGE_BYTES:
+                return inf
+            highest = max(highest, high << 32 | low)
     return highest
