@@ -31,6 +31,7 @@ CHANGED: Final = "files changed while they were read"
 ATTEMPTS: Final = 3
 PAUSE_S: Final = 0.1  # before the second attempt, and twice that before the third
 CHUNK_BYTES: Final = 1 << 20
+ENDING_BYTES: Final = 4_096
 _VANISHED: Final = (FileNotFoundError, IsADirectoryError, NotADirectoryError)
 
 Entries = Callable[[Path], Iterator[Path]]
@@ -45,6 +46,7 @@ class _State(NamedTuple):
     mode: int
     size: int
     mtime_ns: int
+    ending: int = 0  # the checksum of a file's last bytes, which an append keeps and a longer rewrite does not
 
     def extends(self, earlier: _State) -> bool:
         """A file that was empty does not count, because that is how a rewrite in place begins."""
@@ -74,6 +76,12 @@ def _check_space(target: IO[bytes]) -> None:
         raise ValueError("the node's disk is too full for the copy: free some space")
 
 
+def _ending(path: Path, size: int) -> int:
+    with suppress(*_VANISHED), path.open("rb", buffering=0) as file:
+        return zlib.crc32(os.pread(file.fileno(), min(size, ENDING_BYTES), max(size - ENDING_BYTES, 0)))
+    return -1
+
+
 def _selected(top: Path, paths: Sequence[str], entries: Entries) -> Iterator[Path]:
     """Yield the named paths, with the directories above them and everything below them."""
     for name in paths or ["."]:
@@ -93,7 +101,9 @@ def _scan(top: Path, paths: Sequence[str], entries: Entries) -> dict[str, _State
             name = str(path.relative_to(top))
             if stat.S_ISDIR(status.st_mode):  # its time also changes with files that are not copied
                 states[name] = _State(status.st_ino, status.st_mode, 0, 0)
-            elif stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+            elif stat.S_ISREG(status.st_mode):
+                states[name] = _state_of(status)._replace(ending=_ending(path, status.st_size))
+            elif stat.S_ISLNK(status.st_mode):
                 states[name] = _state_of(status)
     return states
 
@@ -158,6 +168,7 @@ def _try_packing(archive: Path, top: Path, scan: Callable[[], dict[str, _State]]
     after = scan()
     changed = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
     have_grown = all(name in before and name in after and after[name].extends(before[name]) for name in changed)
+    have_grown = have_grown and all(_ending(top / name, before[name].size) == before[name].ending for name in changed)
     return [] if have_grown and (was_still or len(changed) <= 1) else changed
 
 
