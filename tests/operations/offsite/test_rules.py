@@ -10,6 +10,7 @@ from loggos.operations.offsite.duty import merged
 from loggos.operations.offsite.job import Report
 from loggos.operations.offsite.replay import key_of, recovery_path, replay_path
 from loggos.operations.offsite.status import Progress, Shipped, Source, Survey, Task, due_tasks, losses, problems, safe_ms
+from loggos.operations.offsite.survey import primary_position
 from tests.operations.offsite.kit import backup_info, history, segment
 
 HISTORY = "00000002.history"
@@ -85,6 +86,7 @@ def test_nothing_follows_before_the_first_backup():
     [
         (state(), "nothing"),
         (state(replace(SOURCE, lsn=SOURCE.lsn + 8)), "42 s of commits"),
+        (state(replace(SOURCE, newest=segment(4, 2))), "42 s of commits"),  # the store has a deposed primary's segments
         (state(replace(SOURCE, lsn=0), replace(SHIPPED, safe_ms=0)), "unknown"),
         (state(replace(SOURCE, folder=8)), "unknown"),
         (state(shipped=None), "unknown"),
@@ -93,6 +95,29 @@ def test_nothing_follows_before_the_first_backup():
 )
 def test_only_evidence_shows_that_nothing_would_be_lost(given, expected):
     assert [each.text for each in losses(*given)] == [expected]
+
+
+@pytest.mark.parametrize(
+    ("znodes", "newest", "is_stopped", "expected"),
+    [
+        ({"leader": b"replica_0"}, segment(5), False, 7),
+        ({}, segment(5), False, 0),  # a primary that is cut off may still commit
+        ({}, segment(5), True, 7),
+        ({"leader": b"replica_1", "history": b'[[1, 6, "reason"]]'}, segment(5), False, 0),
+        ({"leader": b"replica_1", "history": b'[[1, 6, "reason"]]'}, segment(5, 2), False, 7),
+        ({"leader": b"replica_0", "history": b"[]"}, segment(5), False, 7),
+    ],
+)
+def test_a_position_counts_only_if_it_is_current_and_on_the_archives_timeline(znodes, newest, is_stopped, expected):
+    present = {"status": b'{"optime": 7}', **znodes}
+    assert primary_position(lambda name: present.get(name, b""), newest, is_stopped=is_stopped) == expected
+
+
+def test_shipping_that_stalls_without_an_error_is_a_problem():
+    behind = replace(SOURCE, newest=segment(9), lsn=2 * SOURCE.lsn)
+    assert not list(problems(*state(behind)))
+    [found] = problems(*state(behind, replace(SHIPPED, safe_ms=NOW_MS - HOUR_MS)))
+    assert "db: 60 min" in found.cause
 
 
 def test_a_segment_that_was_archived_late_is_safe_only_up_to_when_it_was_written():

@@ -171,7 +171,7 @@ async def survey(call: AdminCall, arguments: Arguments) -> Survey:
 async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:
     """Return what each database would lose in a disaster, for each schedule."""
     replica = call.node.member.replica
-    return all_losses(replica.registry, call.node.env.clock.wall_ms()) if replica is not None else []
+    return all_losses(replica.registry, call.node.env.clock.wall_ms(), has_leader=bool(replica.leader)) if replica else []
 
 
 async def list_destinations(call: AdminCall, arguments: Arguments) -> list[Destination]:

@@ -103,7 +103,8 @@ class BackupsNodeService(NodeService, BaseLogListener):
     def protections(self) -> list[Protection]:
         """Return what a disaster would mean for each database."""
         now_ms = self._context.env.clock.wall_ms()
-        return protections(self.destinations(), all_losses(self._replica.registry, now_ms), now_ms)
+        losses = all_losses(self._replica.registry, now_ms, has_leader=bool(self._replica.leader))
+        return protections(self.destinations(), losses, now_ms)
 
     def problems(self) -> list[Problem]:
         now_ms = self._context.env.clock.wall_ms()

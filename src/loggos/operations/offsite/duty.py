@@ -160,11 +160,11 @@ class _Worker:
 
     def _refreshed(self, progress: Progress, survey: Survey) -> Progress:
         """Forget the databases that are gone, and advance the time up to which the idle ones are safe."""
-        names = {source.database for source in survey.sources}
-        databases = {name: shipped for name, shipped in progress.databases.items() if name in names}
+        sources = {source.database: source for source in survey.sources}
+        databases = {name: shipped for name, shipped in progress.databases.items() if name in sources}
         for name, shipped in databases.items():
             until_ms = safe_ms(self._samples.get(shipped.folder, {}), shipped.segment)
-            if until_ms > shipped.safe_ms + _IDLE_RECORD_MS:
+            if until_ms > shipped.safe_ms + _IDLE_RECORD_MS and not sources[name].has_left(shipped.segment):
                 databases[name] = replace(shipped, safe_ms=until_ms)
         return replace(progress, databases=databases)
 

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 OFFSITE: Final = "backup-offsite"  # the kind of the setting that holds a `Progress`. It is named like its schedule
 OFFSITE_LEVEL: Final = 7  # A node of an earlier release would take a pruned interim backup for a vanished one.
+STALL_MS: Final = 900_000  # of commits that the store lacks, while archived WAL waits
 
 Samples = Mapping[int, int]  # for positions in a primary's WAL, the last time at which it was seen there
 
@@ -48,6 +49,10 @@ class Source(msgspec.Struct, frozen=True):
     def chance(self) -> str:
         """A text that changes whenever a base backup may have come to lead past a gap."""
         return f"{self.newest[:8]}:{self.base_bytes}"
+
+    def has_left(self, segment: str) -> bool:
+        """Return whether it is past a segment's timeline. The same positions then stand for other commits."""
+        return segment[:8] < self.newest[:8]
 
 
 class Survey(msgspec.Struct, frozen=True):
@@ -150,10 +155,12 @@ def losses(survey: Survey, progress: Progress, location: str, now_ms: int) -> It
         error = _error(progress, shipped)
         if shipped is None or progress.rival:
             yield Loss(location, source.database, error=error)
-        elif covers(shipped.segment, source.lsn):
+        elif covers(shipped.segment, source.lsn) and not source.has_left(shipped.segment):
             yield Loss(location, source.database, 0, now_ms, shipped.segment, error)
         else:
             lost_ms = max(now_ms - shipped.safe_ms, 1) if shipped.safe_ms else None
+            if not error and (lost_ms or 0) > STALL_MS and has_wal_to_ship(source, shipped):
+                error = "no node ships the archived WAL, or it is written faster than the store takes it"
             yield Loss(location, source.database, lost_ms, shipped.safe_ms, shipped.segment, error)
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from loggos.coordination.commands import MACHINE_ID
 from loggos.files.ids import ROOT
@@ -27,6 +28,7 @@ from loggos.operations.settings import SETTINGS, SettingsStateMachine
 if TYPE_CHECKING:
     from loggos.coordination.state_machine import CoordinationStateMachine
     from loggos.files.namespace.tree import InodeTree
+    from loggos.fleet.table_rows import Workload
     from loggos.fleet.tables import FleetTables
     from loggos.node.state_machine_registry import StateMachineRegistry
     from loggos.operations.problems.model import Problem
@@ -49,24 +51,35 @@ def take_survey(registry: StateMachineRegistry) -> Survey:
     if files is None or ROOT not in files.tree.directories:
         return Survey([], backups)
     fleet = cast("FleetTables | None", registry.machines.get(FLEET))
-    owners = (
-        {managed_of(fleet.spec_of(row)).archive(row.name): (row.name, row.stable) for row in fleet.workloads} if fleet else {}
-    )
+    owners = {managed_of(fleet.spec_of(row)).archive(row.name): row for row in fleet.workloads} if fleet else {}
     buckets = buckets_in(files.tree)
-    found = (_source(registry, files.tree, each, *owners.get(each, (each.removeprefix(ARCHIVE_PREFIX), 0))) for each in buckets)
+    found = (_source(registry, files.tree, each, owners.get(each)) for each in buckets)
     # Each batch of changes replaces the receipt of its node.
     changes = zlib.crc32(msgspec.json.encode(sorted((each.node, each.done) for each in files.receipts)))
     is_drilling = any(each.startswith(DRILL_PREFIX) for each in buckets)
     return Survey(list(filter(None, found)), backups, changes if files.tree.root.children else 0, is_drilling)
 
 
-def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, database: str, revision: int) -> Source | None:
-    generation = _number(registry, f"{namespace_of(database)}/generation", "founded")
+def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None) -> Source | None:
+    database, revision = (owner.name, owner.stable) if owner else (bucket.removeprefix(ARCHIVE_PREFIX), 0)
+    namespace = namespace_of(database)
+    generation = _number(_znode(registry, f"{namespace}/generation"), "founded")
     folder, wals, base = (tree.resolve([bucket, str(generation), *below]).node for below in ([], ["wals"], ["base"]))
     if not (isinstance(folder, Directory) and isinstance(wals, Directory) and isinstance(base, Directory)):
         return None
-    lsn = _number(registry, f"{namespace_of(database)}/{generation}/status", "optime")
-    return Source(database, f"/{bucket}/{generation}", folder.id, revision, _newest(tree, wals), wals.files, base.length, lsn)
+    newest = _newest(tree, wals)
+    is_stopped = owner is None or owner.is_stopped
+    lsn = primary_position(lambda name: _znode(registry, f"{namespace}/{generation}/{name}"), newest, is_stopped=is_stopped)
+    return Source(database, f"/{bucket}/{generation}", folder.id, revision, newest, wals.files, base.length, lsn)
+
+
+def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: bool) -> int:
+    """Return the LSN in Patroni's znodes, or 0 if it may be outdated or is on a later timeline than the segment `newest`."""
+    timeline = 1
+    with suppress(msgspec.MsgspecError, UnicodeError, IndexError, TypeError):
+        timeline += msgspec.json.decode(znode("history"), type=list[list[Any]])[-1][0]
+    is_current = is_stopped or znode("leader")  # A primary that is cut off can still commit.
+    return _number(znode("status"), "optime") if is_current and newest[:8] >= f"{timeline:08X}" else 0
 
 
 def _newest(tree: InodeTree, wals: Directory) -> str:
@@ -77,11 +90,15 @@ def _newest(tree: InodeTree, wals: Directory) -> str:
     return ""
 
 
-def _number(registry: StateMachineRegistry, path: str, key: str) -> int:
-    """Return a field of a znode's JSON, or 0."""
+def _znode(registry: StateMachineRegistry, path: str) -> bytes:
     znode = cast("CoordinationStateMachine", registry.machines[MACHINE_ID]).tree.nodes.get(path.encode())
+    return znode.data or b"" if znode else b""
+
+
+def _number(data: bytes, key: str) -> int:
+    """Return a field of a znode's JSON, or 0."""
     with suppress(msgspec.MsgspecError, UnicodeError):
-        value = msgspec.json.decode(znode.data or b"" if znode else b"", type=dict).get(key)
+        value = msgspec.json.decode(data, type=dict).get(key)
         return value if isinstance(value, int) else 0
     return 0
 
@@ -96,9 +113,12 @@ def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]
         yield progress if progress.schedule_ms == schedule.created_ms else Progress(), schedule.location
 
 
-def all_losses(registry: StateMachineRegistry, now_ms: int) -> list[Loss]:
-    """Return what each database would lose, for each schedule."""
-    return [loss for each in _progresses(registry) for loss in status.losses(take_survey(registry), *each, now_ms)]
+def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool) -> list[Loss]:
+    """Return what each database would lose, for each schedule. Without a leader, commits continue but are not recorded."""
+    survey = take_survey(registry)
+    if not has_leader:
+        survey = replace(survey, sources=[replace(source, lsn=0) for source in survey.sources])
+    return [loss for each in _progresses(registry) for loss in status.losses(survey, *each, now_ms)]
 
 
 def offsite_problems(registry: StateMachineRegistry, now_ms: int) -> list[Problem]:
