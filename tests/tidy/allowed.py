@@ -82,6 +82,7 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
 
 # The implementations of the Spawner port, and what runs beneath it.
 BARE_TASKS: dict[tuple[str, str], str] = {
+    ("src/loggos/fleet/relay/tunnel.py", "Tunnel._start"): "its caller's TaskGroup supervises it",
     (
         "src/loggos/bench/relay.py",
         "RelayedConnection.connection_made",
@@ -103,6 +104,7 @@ PRINTS: dict[str, str] = {
     "src/loggos/sim/scenarios/main.py": "what `loggos sim` shows",
     "src/loggos/sim/scenarios/progress.py": "how far `loggos sim` is",
     "src/loggos/local/node_process.py": "why a node without a parent process has failed",
+    "src/loggos/fleet/postgres/clients.py": "a session's program, whose output the command line shows",
     "src/loggos/cli/": "the command line: its output is what it is for",
 }
 

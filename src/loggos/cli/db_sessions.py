@@ -72,7 +72,7 @@ def import_dump(
 ) -> None:
     """Load a dump from any PostgreSQL, whole or not at all.
 
-    The application's role gets all objects, whoever owned them. The dump runs as the superuser, which needs that grant.
+    The application's role gets all objects, whatever their owners. The dump runs as the superuser, which needs that grant.
 
     Example: loggos db import notes.db latest.dump
     """
