@@ -2,11 +2,17 @@
 
 import shutil
 import signal
+import socketserver
 import subprocess
+import threading
+from contextlib import ExitStack, suppress
 
+import msgspec
 import pytest
 
 from loggos.fleet.redis.connection import RedisError
+from loggos.fleet.redis.election import Report
+from loggos.fleet.redis.instance import Member
 from loggos.fleet.redis.names import SNAPSHOT
 from tests.fleet.redis.group import HOST, REDIS, SERVERS, needs_redis, running_group
 from tests.reserved_ports import free_ports
@@ -174,6 +180,35 @@ def test_after_all_have_failed_the_newest_data_wins(tmp_path):
         group.start(2)
         group.settled()
         assert group.keys() == {"a", "b"}
+
+
+def _stand_in(stack, root, report):
+    """Return a member that is only a launcher's port, at which it gives the same report each time."""
+
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self):
+            with suppress(OSError):
+                for _ in self.rfile:
+                    self.wfile.write(msgspec.json.encode(report) + b"\n")
+
+    server = stack.enter_context(socketserver.ThreadingTCPServer((HOST, 0), Handler))
+    threading.Thread(target=server.serve_forever).start()
+    stack.callback(server.shutdown)
+    (root / str(report.replica)).mkdir()
+    return Member(report.replica, report.volume, HOST, *free_ports(2), server.server_address[1])
+
+
+@needs_redis
+def test_a_term_that_the_others_never_heard_of_lapses(tmp_path):
+    """They may have continued in the former term for hours, and this one's Redis would wipe that when they hear of it."""
+    reports = [Report(replica, 10 + replica, is_witness=True) for replica in (1, 2)]
+    with ExitStack() as stack, running_group(tmp_path, REDIS) as group:
+        group.members = {each.replica: _stand_in(stack, tmp_path, each) for each in reports}
+        group.start(0)
+        wait_for(lambda: (own := group.report(0)) and own.leads)
+        for each in reports:
+            each.position = (1, 1_000_000)
+        wait_for(lambda: (own := group.report(0)) and not own.leads and not own.is_running, "the end of its Redis")
 
 
 @needs_redis

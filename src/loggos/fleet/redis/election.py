@@ -6,6 +6,9 @@ it reports it, and a primary takes writes only while a majority has recently rep
 Sentinel begins a term by promoting a replica that has been in sync since its process started. It cannot do so after all have
 restarted, because it knows only their former addresses, and Redis forgets its replication offset. So each volume records its
 *position*, and the instance with the highest one *claims* a term, which the Sentinels are then started with.
+
+A majority must confirm a term within PATIENCE_S after its primary has claimed it or was last in sync. Otherwise the others may
+have continued in the former term, so its Redis stops, and the positions decide.
 """
 
 from __future__ import annotations

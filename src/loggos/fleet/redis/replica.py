@@ -16,7 +16,17 @@ from msgspec.structs import replace
 from loggos.fleet.redis import names
 from loggos.fleet.redis.configuration import FENCED, GROUP, sentinel_lines, server_lines, user_rules
 from loggos.fleet.redis.connection import FAILURES, Connection, RedisError, trusting
-from loggos.fleet.redis.election import DOWN_AFTER_S, LEASE_S, Position, Report, Term, claim_obstacle, claimed_term, may_claim
+from loggos.fleet.redis.election import (
+    DOWN_AFTER_S,
+    LEASE_S,
+    PATIENCE_S,
+    Position,
+    Report,
+    Term,
+    claim_obstacle,
+    claimed_term,
+    may_claim,
+)
 from loggos.fleet.redis.instance import Instance, local_host, own_port, volume_path
 from loggos.fleet.redis.programs import Program, check_version
 from loggos.fleet.redis.volume import Volume
@@ -56,7 +66,7 @@ class Replica:
         self._headed_s = monotonic()  # when there was last a sign of a primary
         self._serves_until_s = -inf
         self._confirmed_s = -inf
-        self._may_lead = False
+        self._may_lead_until_s = -inf
         self._is_synced = False
         self._is_deposed = False
         self._applied: dict[str, object] = {}  # settings of the running server
@@ -73,6 +83,10 @@ class Replica:
         """The report of the instance that leads in the highest term."""
         term = self.volume.record.term
         return next((each for each in (self.report, *self._others) if each.leads and each.term == term), None)
+
+    @property
+    def _may_lead(self) -> bool:
+        return monotonic() < self._may_lead_until_s
 
     @property
     def _others(self) -> list[Report]:
@@ -147,7 +161,7 @@ class Replica:
         logger.info("the primary is %s:%d in epoch %d", term.host, term.port, term.epoch)
         if self.report.leads and term.address != self.instance.own.address:
             self._is_deposed = True
-            self._may_lead = False
+            self._may_lead_until_s = -inf
         self.report.leads = self.report.is_linked = False
         self._serves_until_s = self._confirmed_s = -inf
         self._headed_s = monotonic()
@@ -172,7 +186,7 @@ class Replica:
                 self._start(None)
             else:
                 await self.server.connection.call("REPLICAOF", "NO", "ONE")
-            self._may_lead = True
+            self._may_lead_until_s = monotonic() + PATIENCE_S
 
     def _watch_members(self) -> None:
         """Restart Sentinel if it has other addresses or another term. It is left alone while it may be holding an election."""
@@ -215,10 +229,13 @@ class Replica:
             raise
         self.answered_s = monotonic()
         is_named = self.volume.record.term.address == self.instance.own.address
-        if is_named and info["role"] == "master" and self._may_lead:
-            await self._lead(info)
-        else:
+        if not is_named or info["role"] != "master":
             await self._follow(info)
+        elif self._may_lead:
+            await self._lead(info)
+        else:  # Sentinel would make the others copy its data.
+            logger.warning("no majority has confirmed this instance as the primary in time, so its Redis stops")
+            await self.stop_server()
 
     async def _lead(self, info: dict[str, str]) -> None:
         report, record, instance = self.report, self.volume.record, self.instance
@@ -232,6 +249,8 @@ class Replica:
         agreed_s = (asked_s for asked_s, each in self._peers.values() if each in others and each.term == record.term)
         self._confirmed_s = max([self._confirmed_s, *agreed_s])
         until_s = self._confirmed_s + LEASE_S if report.needs_majority else inf
+        if until_s > -inf:
+            self._may_lead_until_s = inf
         is_confirmed = monotonic() < until_s and info["loading"] == "0"
         if is_confirmed:
             record.position = Position(record.term.epoch, int(info["master_repl_offset"]))
@@ -246,6 +265,7 @@ class Replica:
     async def _follow(self, info: dict[str, str]) -> None:
         report, record = self.report, self.volume.record
         report.leads = False
+        self._may_lead_until_s = min(self._may_lead_until_s, monotonic() + PATIENCE_S)
         await self._fence()
         primary = self.primary
         is_aimed = (info.get("master_host"), int(info.get("master_port", 0))) == record.term.address
@@ -259,9 +279,11 @@ class Replica:
         self._is_synced = report.is_linked and (self._is_synced or is_stored)
         if self._is_synced:
             record.position = Position(record.term.epoch, int(info["slave_repl_offset"]))
-            if primary and primary.needs_majority:
+            is_witness = primary is not None and primary.needs_majority
+            if is_witness:
                 record.witnessed_ms = self.instance.revision_ms
-                self._may_lead = True
+            if is_witness or self._may_lead:
+                self._may_lead_until_s = monotonic() + PATIENCE_S
         await self._set("replica-priority", int(self._may_lead))
         report.is_standby = self._is_synced and self._may_lead
 
@@ -326,7 +348,8 @@ class Replica:
         # Redis refuses to stop during the first rewrite after a copy, which the position does not count yet.
         await self.server.stop(STOP_S if self._may_lead else 0)
         self.report.leads = self.report.is_linked = self.report.is_standby = False
-        self._may_lead = self._is_synced = self._is_deposed = False
+        self._is_synced = self._is_deposed = False
+        self._may_lead_until_s = -inf
         self._headed_s = monotonic()
         self.info = {}
         self._note()
