@@ -59,8 +59,22 @@ CREATE TABLE audit AS SELECT generate_series(1, 500) n;
 CREATE TABLE prices (id int PRIMARY KEY);
 INSERT INTO prices SELECT generate_series(1, 100);
 ANALYZE audit;
+-- What follows is sound, however odd.
+CREATE UNLOGGED TABLE cache AS SELECT generate_series(1, 500) n;
+CREATE TABLE emptied AS TABLE cache;
+CREATE INDEX ON cache (n);
+ANALYZE cache, emptied;
+TRUNCATE emptied;
+CREATE FUNCTION doubled(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 2 * $1; END';
+CREATE FUNCTION unqualified(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN doubled($1); END';
+SELECT 'CREATE INDEX ON prices (unqualified(id))' WHERE current_setting('server_version_num')::int < 170000 \\gexec
 RESET ROLE;
+SELECT 'ALTER DATABASE app SET transaction_timeout = 60000' WHERE current_setting('server_version_num')::int >= 170000 \\gexec
 CHECKPOINT;
+"""
+LOSE_LIBRARY = """
+CREATE EXTENSION citext; CREATE TABLE named (name citext PRIMARY KEY); INSERT INTO named VALUES ('a'), ('b');
+UPDATE pg_proc SET probin = '$libdir/absent' WHERE probin LIKE '%citext'
 """
 QUERY = "SELECT count(*) = 5 FROM orders;"
 
@@ -132,6 +146,11 @@ class Site:
         with source.running():
             self.last = [source.archived(f"INSERT INTO orders VALUES ({number})") for number in (4, 5)][1]
             self.objects = base | source.wal()
+            source.archived("ALTER DATABASE app SET role = app")
+            self.with_role = source.wal()
+            source.archived(f"SET ROLE NONE; ALTER DATABASE app RESET role; {LOSE_LIBRARY}")
+            self.without_library = source.wal()
+            source.archived("DROP TABLE named")
             source.archived("TRUNCATE orders")
             self.emptied = source.wal()
             source.archived("ALTER ROLE app RENAME TO former")
@@ -174,7 +193,7 @@ class Site:
     def with_segment(self, name, change):
         return {key_of(name): gzip.compress(change(gzip.decompress(self.objects[key_of(name)])), 1)}
 
-    def drill(self, changes, query=QUERY, disk_bytes=0):
+    def drill(self, changes, query=QUERY, disk_bytes=0, settings=()):
         """Do what the driver does, and return the report. A change to None removes an object."""
         objects = {key: data for key, data in (self.objects | changes).items() if data is not None}
         stored = SimpleNamespace(sizes={key: len(data) for key, data in objects.items()}, read=lambda key: [objects[key]])
@@ -189,7 +208,7 @@ class Site:
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(lambda key: self.s3.put_object(Bucket=bucket, Key=key, Body=objects[key]), keys))
         own = {"AWS_STORAGE_BUCKET_NAME": bucket, "LOGGOS_NODE": "1", "LOGGOS_HOST": "127.0.0.1", "LOGGOS_SECRETS": str(folder)}
-        request = msgspec.json.encode(Request("db", Postgres(), disk_bytes, query)) + b"\n"
+        request = msgspec.json.encode(Request("db", Postgres(settings=settings), disk_bytes, query)) + b"\n"
         variables = self.variables | own | {"HOME": str(folder), "TMPDIR": str(folder)}
         output = subprocess.check_output([sys.executable, "-c", RUN_DRILL], input=request, cwd=folder, env=variables)
         shutil.rmtree(folder)
@@ -252,6 +271,16 @@ def test_a_drill_fails_and_names_the_damage(site, name):
 def test_a_sound_archive_passes(site):
     report = site.drill({}, f"{QUERY[:-1]} WHERE current_user = 'app' -- a comment")
     assert not report.error and report.recovery_ms > 0 and report.last_commit_ms > 0
+
+
+def test_the_owners_settings_do_not_make_a_sound_archive_fail(site):
+    query = "SELECT bool_and(setting IN ('100', '0')) FROM pg_settings WHERE name IN ('max_connections', 'transaction_timeout')"
+    assert not site.drill(site.with_role, query, settings=(("max_connections", "5000"), ("max_worker_processes", "16"))).error
+
+
+def test_a_library_that_the_node_lacks_is_not_damage(site):
+    report = site.drill(site.without_library)
+    assert "absent" in report.error and not report.is_damage
 
 
 def test_an_older_base_backup_does_not_stand_in_for_the_newest(site):

@@ -55,17 +55,32 @@ _SETTINGS: Final = {
     "huge_pages": "off",
     "dynamic_shared_memory_type": "mmap",  # so that a kill leaves nothing in /dev/shm
 }
+# These keep their defaults, because 5,000 connections take a third of the task's memory.
+_CONNECTIONS: Final = ("max_connections", "reserved_connections", "superuser_reserved_connections")
 _SUPERUSER_OPTIONS: Final = (
-    "-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=60s -c default_transaction_read_only=off "
-    "-c session_replication_role=replica"  # so that no event trigger runs
+    "-c search_path=pg_catalog -c lock_timeout=60s -c default_transaction_read_only=off -c role=none -c local_preload_libraries= "
+    "-c statement_timeout=0 -c session_replication_role=replica"  # so that no event trigger runs
 )
+# pg_amcheck empties the search path, but up to version 16 the function of an index may rely on the application's.
+_FIX_SEARCH_PATHS: Final = """
+DO $$ DECLARE routine regprocedure; path text; BEGIN
+  SELECT string_agg(quote_ident(nspname), ',' ORDER BY nspname <> 'public') INTO path FROM pg_namespace WHERE nspname !~ '^pg_';
+  FOR routine IN SELECT DISTINCT p.oid FROM pg_index JOIN pg_depend ON objid = indexrelid JOIN pg_proc p ON p.oid = refobjid
+    WHERE classid = 'pg_class'::regclass AND refclassid = 'pg_proc'::regclass AND concat(proconfig) !~ 'search_path='
+  LOOP EXECUTE format('ALTER FUNCTION %s SET search_path = %s', routine, path); END LOOP;
+END $$
+"""
 # pg_amcheck opens only tables and B-trees, and takes an empty file for an empty table.
 _LOST_FILES: Final = """
-SELECT format('the file of %s is %s', oid::regclass, CASE WHEN size IS NULL THEN 'missing' ELSE 'empty' END)
+SELECT format('the file of %s is %s', oid::regclass,
+              CASE WHEN size IS NULL THEN 'missing' ELSE 'empty, but its statistics count rows: if it has none, ANALYZE it' END)
 FROM pg_class, pg_relation_filepath(oid) path, pg_stat_file(path, true)
 WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AND relpages > 0 AND reltuples > 0) LIMIT 1
 """
-_NOT_THE_BACKUP: Final = re.compile(r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available")
+_NOT_THE_BACKUP: Final = re.compile(
+    r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available"
+    r"|could not access file|could not load library|lock timeout"  # the node lacks an extension; a prepared transaction
+)
 
 Send = Callable[[Message], None]
 
@@ -75,10 +90,12 @@ class _Copy:
 
     def __init__(self, instance: Instance) -> None:
         self._bin = instance.bin
+        self._options = "-c transaction_timeout=0" if instance.version >= 17 else ""
         # A socket's path may have 107 bytes.
         self._host = str((Path("/proc/self/cwd") if os.path.exists("/proc/self/cwd") else Path.cwd()) / _DATA)
 
     def _login(self, user: str, options: str) -> dict[str, str]:
+        options = f"{options} {self._options}"
         return {"PGHOST": self._host, "PGPORT": _PORT, "PGUSER": user, "PGOPTIONS": options, "PGCLIENTENCODING": "UTF8"}
 
     def _sql(self, text: str, user: str = SUPERUSER, options: str = _SUPERUSER_OPTIONS) -> str:
@@ -91,7 +108,7 @@ class _Copy:
             if subprocess.call([self._bin / program, *options], env=login, stdout=output, stderr=output):
                 output.seek(0)
                 said = output.read(4_000).partition("Checksum operation")[0].partition("query was")[0]
-                raise DatabaseError(f"{program} has found damage: {' '.join(said.replace(f'{program}: ', '').split())}")
+                raise DatabaseError(f"{program} has failed: {' '.join(said.replace(f'{program}: ', '').split())}")
 
     def check_relations(self) -> None:
         """Check that each relation has its file, each table is well-formed, and each B-tree has all rows of its table."""
@@ -99,6 +116,7 @@ class _Copy:
             raise DatabaseError(lost)
         if not self._sql("SELECT name FROM pg_available_extensions WHERE name = 'amcheck'"):
             raise DatabaseError("this machine has no extension amcheck: install PostgreSQL's contrib package on every node")
+        self._sql(_FIX_SEARCH_PATHS)
         self._check("pg_amcheck", "--all", "--install-missing", "--heapallindexed")
 
     def check_query(self, query: str) -> None:
@@ -123,7 +141,9 @@ def drill(request: Request, archive: Archive, send: Send) -> Report:
     rules.write_text("local all all trust\n")
     settings = _SETTINGS | {"hba_file": str(rules)}
     passwords = {role: secrets.token_hex(16) for role in (SUPERUSER, REPLICATOR, OWNER, API_USER)}
-    instance = Instance(request.name, request.postgres, 0, 1, MEMORY_MIB, 2_048, passwords, is_secured=False)
+    kept = tuple(pair for pair in request.postgres.settings if pair[0] not in _CONNECTIONS)
+    postgres = replace(request.postgres, settings=kept)
+    instance = Instance(request.name, postgres, 0, 1, MEMORY_MIB, 2_048, passwords, is_secured=False)
     backups = archive.backups()
     if not backups:
         raise DatabaseError("its archive has no complete base backup")
