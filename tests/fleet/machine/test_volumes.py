@@ -14,8 +14,8 @@ from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.table_rows import Condition, RolloutState, TaskState, VolumeState
 from loggos.fleet.volume_rules import why_waiting
-from loggos.fleet.volumes.copies import copy_path, needed_copies
-from loggos.fleet.workloads import VolumeSpec
+from loggos.fleet.volumes.copies import copy_path, needed_copies, restore_volumes
+from loggos.fleet.workloads import Redis, VolumeSpec
 from loggos.operations.members.spare_check import SpareCheck
 from tests.fleet.machine.test_drains import progress_of
 from tests.fleet.machine.world import ENDINGS, OFFER, Host, World, service
@@ -277,6 +277,18 @@ def test_after_a_restore_a_replica_starts_only_from_a_copy():
     world.apply(store(), ticks=60)
     assert [task.volumes for task in world.serving()] == [(copy.id,)]
     assert "was not in the backup" in world.on(0).reason
+
+
+@pytest.mark.parametrize(("redis", "copies", "started"), [(Redis(), 2, 3), (Redis(), 0, 0), (None, 2, 2)])
+def test_after_a_restore_only_a_databases_replica_can_do_without_its_own_copy(redis, copies, started):
+    world, _ = running(service("api", "serve", 3, volumes=(VolumeSpec("data", is_backed_up=True),)))
+    machine = world.machine
+    for revision in list(machine.revisions):
+        machine.revisions.put(replace(revision, spec=replace(revision.spec, redis=redis)))
+    stored = list(map(copy_path, machine.volumes_of("api")))[:copies]
+    restore_volumes(machine, stored.__contains__, 1)
+    fresh = [each for each in machine.volumes_of("api") if each.state is VolumeState.NEW]
+    assert (len(fresh), {each.source for each in fresh} - {""}) == (started, set(stored))
 
 
 def test_a_copy_is_kept_while_a_volume_may_be_restored_from_it():

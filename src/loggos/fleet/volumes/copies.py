@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.table_rows import Volume, VolumeState
 
 if TYPE_CHECKING:
+    from loggos.fleet.state_machine import FleetStateMachine
     from loggos.fleet.tables import FleetTables
     from loggos.fleet.workloads import VolumeSpec, WorkloadSpec
 
@@ -43,3 +45,20 @@ def needed_copies(tables: FleetTables) -> set[str]:
         if volume.state is not VolumeState.DELETING and not (is_turned_off and volume.state is VolumeState.CREATED):
             needed.add(copy_path(volume))
     return needed
+
+
+def restore_volumes(fleet: FleetStateMachine, exists: Callable[[str], bool], wall_ms: int) -> None:
+    """In a restored state, replace each volume whose data can come back. The others are lost, and their replicas wait."""
+    needed = needed_copies(fleet)
+    fleet.lose_volumes()
+    lost = [each for each in fleet.volumes if each.has_data]
+    copies = {each.id: path for each in lost if (path := copy_path(each)) in needed and exists(path)}
+    copied = {each.workload for each in lost if each.id in copies}
+    for volume in lost:
+        if volume.id in copies:
+            fleet.refill_volume(volume, copies[volume.id], wall_ms)
+        elif (row := fleet.workloads.get(volume.workload)) is not None:
+            # A database's replica fills itself from the archive or from the others. One on a replaced machine has no copy yet.
+            managed = managed_of(fleet.spec_of(row))
+            if managed.archive(row.name) or (managed.is_database and row.name in copied):
+                fleet.refill_volume(volume, "", wall_ms)

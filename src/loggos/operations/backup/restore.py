@@ -33,9 +33,8 @@ from loggos.files.store.block_store import DIRECTORY as BLOCKS_FOLDER
 from loggos.fleet.bounds import AMOUNT_MAX
 from loggos.fleet.commands import FLEET
 from loggos.fleet.controller.commands import Lose
-from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.volumes.copies import copy_path, needed_copies
+from loggos.fleet.volumes.copies import restore_volumes
 from loggos.host.environment import HostEnvironment
 from loggos.host.loop import run
 from loggos.node.batch import encode_batch, encode_run
@@ -246,14 +245,8 @@ class Restore:
             # Its lease has long passed. It keeps its epoch, so that its end also ends its login.
             fleet.tasks.put(replace(task, doubted_ms=-AMOUNT_MAX, is_orphaned=True))
             self._apply(FLEET, Lose(task=task.id, epoch=task.epoch))
-        copied = needed_copies(fleet)
-        fleet.lose_volumes()
-        for volume in [volume for volume in fleet.volumes if copy_path(volume) in copied]:
-            if volume.has_data and self._files.tree.resolve(copy_path(volume).split("/")[1:]).node is not None:
-                fleet.refill_volume(volume, copy_path(volume), time.time_ns() // 1_000_000)
-        for volume in [each for each in fleet.volumes if each.workload in fleet.workloads and each.has_data]:
-            if managed_of(fleet.spec_of(fleet.workloads[volume.workload])).archive(volume.workload):  # from which it recovers
-                fleet.refill_volume(volume, "", time.time_ns() // 1_000_000)
+        tree = self._files.tree
+        restore_volumes(fleet, lambda path: tree.resolve(path.split("/")[1:]).node is not None, time.time_ns() // 1_000_000)
         fleet.fail_pending_releases(self._registry.index, self._registry.stamps)
         fleet.nodes.replace_contents(fleet.nodes.empty_copy())
         fleet.marks.replace_contents(fleet.marks.empty_copy())
