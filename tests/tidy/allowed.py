@@ -17,6 +17,8 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("bench/sites/__main__.py", "Run.recording_failure"): "printed and reported; the other measurements continue",
     ("src/loggos/bench/headline/run.py", "_Runner._isolated"): "reported as a problem of that row, so that the others survive",
     ("src/loggos/analytics/decoding/formats/registry.py", "Registry._fetch"): "raised again as a FormatError",
+    ("src/loggos/fleet/postgres/uploader.py", "Uploader._serve"): "reported to PostgreSQL, which logs it and tries again",
+    ("src/loggos/operations/offsite/steps.py", "main"): "reported as the failure of the task; then the process ends",
     ("src/loggos/operations/backup/schedule_steps.py", "main"): "reported as the failure of the step; then the process ends",
     ("src/loggos/operations/monitor/process.py", "DutyThread.run"): "supervision: logged, listed as a problem, and run again",
     ("src/loggos/operations/monitor/process.py", "main"): "logged without secrets; then the process ends",

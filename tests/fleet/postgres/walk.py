@@ -47,7 +47,7 @@ class Writer:
         self._fleet = fleet
         self._rows = itertools.count()
         self._is_over = threading.Event()
-        self.turn = threading.Lock()  # whoever holds it keeps the writer between two commits
+        self.turn = threading.Lock()  # holding it keeps the writer between two commits
         self.acknowledged = []
 
     def connect(self):

@@ -114,7 +114,8 @@ class CounterReader:
         try:
             psql = self._psql = self._psql or self._connect()
             assert psql.stdin is not None and psql.stdout is not None
-            print(f"{text};\n\\warn {_END}", file=psql.stdin, flush=True)  # \echo would stay in a buffer
+            psql.stdin.write(f"{text};\n\\warn {_END}\n")  # \echo would stay in a buffer
+            psql.stdin.flush()
             while (line := psql.stdout.readline()) not in ("", f"{_END}\n"):
                 lines.append(line)
         except OSError as error:
