@@ -11,6 +11,7 @@ from loggos.fleet.postgres.archive import SEGMENT_BYTES
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import RepositoryLock
 from loggos.operations.backup.tail import is_interim, tail_files
+from loggos.operations.databases.drill import BackupDrills
 from loggos.operations.monitor.duties import SPEED_VARIABLE
 from loggos.operations.offsite.archives import latest_backup, stored_archives, tail_problems
 from loggos.operations.offsite.status import OFFSITE
@@ -88,10 +89,12 @@ def test_wal_follows_through_outages_gaps_and_prunes(machine, tmp_path):
     site.archive(segment(258, 2))
     site.await_shipped(segment(259, 2))
     assert (stored(folder).last_segment, stored(folder).gap) == (segment(259, 2), "")
+    assert not is_interim(BackupDrills(opened(folder)).manifest.name)
 
     site.found(segment(1), "later")
     site.archive(segment(2), "later")
     site.await_shipped(segment(2), "later")
+    assert is_interim(BackupDrills(opened(folder)).manifest.name), "only that backup has the generation that a restore returns"
     site.archive(segment(260, 2))
     site.archive(segment(261, 2))
     site.await_shipped(segment(261, 2))

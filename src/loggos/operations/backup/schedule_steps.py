@@ -162,7 +162,7 @@ class _Steps:
         self._repository.check_passphrase()  # or a wrong one would look like damage
         name = self._repository.existing_names()[-1]
         try:
-            backup = BackupDrills(self._repository, name)
+            backup = BackupDrills(self._repository)
         except StoreError:
             raise
         except BackupError as error:

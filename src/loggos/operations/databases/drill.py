@@ -33,6 +33,7 @@ from loggos.fleet.state_machine import FleetStateMachine
 from loggos.operations.backup.drills import Drill, drilled_databases
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.store import StoreError
+from loggos.operations.backup.tail import is_interim
 from loggos.operations.backup.verify_and_prune import Progress, no_progress
 from loggos.operations.offsite.archives import StoredArchive, stored_archives
 from loggos.operations.partial_restore.source import BackupReader
@@ -40,6 +41,7 @@ from loggos.operations.partial_restore.source import BackupReader
 if TYPE_CHECKING:
     from loggos.client.files.filesystem import LoggosFileSystem
     from loggos.fleet.workloads import WorkloadSpec
+    from loggos.operations.backup.manifest import Manifest
     from loggos.operations.backup.repository import Repository
     from loggos.security.profile import Profile
 
@@ -52,13 +54,26 @@ class _UnfinishedError(LoggosError):
     """A drill cannot continue, for a reason that is not the backup's."""
 
 
+def _newest_manifest(repository: Repository) -> Manifest:
+    """Return the newest backup, or the interim one after it if a database was created, recovered or upgraded in between."""
+    regular = repository.manifest()
+    if (newest := repository.all_names()[-1]) == regular.name:
+        return regular
+    interim = repository.manifest(newest)
+    before, after = (
+        {archive.folder for archive in stored_archives(repository, each, with_tail=False).values() if archive.generation}
+        for each in (regular, interim)
+    )
+    return regular if after <= before else interim
+
+
 class BackupDrills:
-    """The databases in one backup, by default the newest. Raises BackupError."""
+    """The databases in one backup, by default the newest that has their present generations. Raises BackupError."""
 
     def __init__(self, repository: Repository, name: str = "") -> None:
         self._repository = repository
-        self.manifest = repository.manifest(name)
-        self.is_newest = self.manifest.name == repository.names()[-1]
+        self.manifest = repository.manifest(name) if name else _newest_manifest(repository)
+        self.is_newest = not name or name == repository.names()[-1]
         self._reader = BackupReader(repository, self.manifest)
         self.databases = drilled_databases(self._reader.load(FleetStateMachine()))
 
@@ -68,12 +83,12 @@ class BackupDrills:
         try:
             with FleetClient(cluster, profile) as fleet:
                 report = self._drill(self.databases[database], fleet, progress)
-            if not report.error:
+            if not report.error and not is_interim(self.manifest.name):
                 self._repository.write(f"drilled/{self.manifest.name}.{_digest(database)}", b"")
         except (LoggosError, OSError) as error:
             is_damage = isinstance(error, BackupError) and not isinstance(error, StoreError)
             report = Report(str(error), is_damage)
-        if report.is_damage and self.manifest.name not in self._repository.names():
+        if report.is_damage and self.manifest.name not in self._repository.all_names():
             report = Report("a prune has deleted the backup meanwhile")
         times = report.recovery_ms, round((time.monotonic() - began_s) * 1000), report.last_commit_ms
         return Drill(self.manifest.name, time.time_ns() // 1_000_000, report.error, report.is_damage, *times)
@@ -276,7 +291,7 @@ def drilled_backups(repository: Repository) -> set[str]:
     if set(last.values()) <= set(names[-1:]):
         return set(last.values())
     try:
-        present = set(map(_digest, BackupDrills(repository).databases))
+        present = set(map(_digest, BackupDrills(repository, names[-1]).databases))
     except StoreError:
         raise
     except BackupError:  # The newest one is damaged.
