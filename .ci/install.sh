@@ -43,6 +43,7 @@ from_conda() {
 {
     from_conda weed seaweedfs 4.18
     from_conda actionlint actionlint 1.7
+    from_conda valkey-server valkey-server 9
     from_conda python3.13 python 3.13  # for a project that asks for another Python than the node's, and for the job `newest`
 } &
 
