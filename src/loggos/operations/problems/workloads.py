@@ -17,7 +17,7 @@ from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.diagnosis import NODE_ADVICE, diagnose, has_lost_bucket
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.applications import Application, AppRelease
-from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.managed.registry import built_in, managed_of
 from loggos.fleet.table_rows import Condition, FleetNode, RolloutState, Run, RunState, Task, TaskState
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import RELEASE, scoped
@@ -124,7 +124,7 @@ def _of_service(rows: WorkloadRows, wall_ms: int) -> Iterator[Found]:
         what = f"Service {rows.name} has {ready} of {counted(wanted, 'replica')} ready"
         found = _explained("service_down" if is_down else "service_degraded", what, rows, wall_ms)
         # No objective is missed then, because nothing counts the requests.
-        is_every_site_down = is_down and managed_of(rows.spec).serves_routes
+        is_every_site_down = is_down and built_in(rows.name).serves_routes
         yield Found(replace(found, alert_after_s=SETTLE_S) if is_every_site_down else found, _node_causes(rows))
     elif workload.rollout is RolloutState.ROLLING and not is_deploying:
         what = f"The rollout of service {rows.name} is held up"
