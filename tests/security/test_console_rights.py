@@ -28,8 +28,7 @@ ROUTE_CALLERS = {
         members/maintain members/prefer members/restart problems/report restore/check restore/publish-topic
         settings/list settings/put settings/remove backup/keys
         backup/list backup/node backup/begin backup/renew backup/end backup/state backup/data backup/destinations backup/report
-        backup/drilled
-        backup/prepare
+        backup/prepare backup/drilled backup/begin-interim backup/survey backup/losses
         security/status security/enforce security/renew-tasks security/start-rotation security/finish-rotation""",
 }
 PAGE_CALLERS = {
