@@ -40,6 +40,30 @@ def kept(fleet, store):
     return [each["name"] for each in json.loads(fleet.cli("backup", "ls", store, "--json").stdout)["backups"]]
 
 
+def damage_base_backup(fleet, primary, tmp_path):
+    """The change keeps the size and the end of the file, which is all that the cluster itself looks at."""
+    tar = f"/postgres.{primary.name}/1/base/{primary.archive.backups()[-1].id}/data.tar.snappy"
+    fleet.cli("fs", "get", tar, str(tmp_path / "tar"))
+    with open(tmp_path / "tar", "r+b") as file:
+        file.seek(500_000)
+        file.write(b"damage")
+    fleet.cli("fs", "put", "-f", str(tmp_path / "tar"), tar)
+
+
+def test_a_drill_passes_a_sound_backup_and_fails_one_that_only_verify_accepts(tmp_path):
+    store = str(tmp_path / "backups")
+    with explained(running_fleet(1)) as fleet:
+        apply(fleet, tmp_path, '[postgres.db]\ndrill_query = "SELECT count(*) FROM t"')
+        primary = Primary(fleet, "db")
+        primary.insert(1)
+        fleet.cli("backup", store)
+        assert "db: passed" in shown(fleet, "backup", "drill", store)
+        damage_base_backup(fleet, primary, tmp_path)
+        fleet.cli("backup", store)
+        fleet.cli("backup", "verify", store)
+        assert "barman-cloud-restore failed" in refusal(fleet, "backup", "drill", store)
+
+
 def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path):
     store = str(tmp_path / "backups")
     with explained(running_fleet(1, secure=True)) as fleet:
@@ -58,13 +82,7 @@ def test_a_drill_finds_what_verify_cannot_until_a_base_backup_heals_it(tmp_path)
         assert "shop" not in shown(fleet, "backup", "--profile", profile)
         assert 'workload="shop.db"' not in get(fleet, "/metrics", profile=profile)
 
-        # The change keeps the size and the end of the file, which is all that the cluster itself looks at.
-        tar = f"/postgres.shop.db/1/base/{primary.archive.backups()[-1].id}/data.tar.snappy"
-        fleet.cli("fs", "get", tar, str(tmp_path / "tar"))
-        with open(tmp_path / "tar", "r+b") as file:
-            file.seek(500_000)
-            file.write(b"damage")
-        fleet.cli("fs", "put", "-f", str(tmp_path / "tar"), tar)
+        damage_base_backup(fleet, primary, tmp_path)
         shown(fleet, "backup", "schedule", store, "--keep=1", "--verify-every=0", "--drill-every=0")
         shown(fleet, "backup", "verify", store)
         (problem,) = wait_for(lambda: drill_problems(fleet), "a failed drill", 600, poll_s=2)

@@ -1,4 +1,4 @@
-"""A real database under a writer loses its machine twice, without a last backup."""
+"""A real database under a writer loses its machine once or twice, without a last backup."""
 
 import threading
 import time
@@ -30,7 +30,8 @@ def write(url, acknowledged):
             time.sleep(0.1)
 
 
-def test_every_commit_that_was_reported_as_safe_returns(tmp_path):
+@pytest.mark.parametrize("disasters", [1, 2])
+def test_every_commit_that_was_reported_as_safe_returns(tmp_path, disasters):
     store = str(tmp_path / "store")
     with machine_at(tmp_path / "first") as first:
         site, fleet = start(first)
@@ -66,6 +67,8 @@ def test_every_commit_that_was_reported_as_safe_returns(tmp_path):
         assert returned >= {number for number, wall_ms in acknowledged.items() if wall_ms <= reported.safe_ms}
         lost_ms = max(acknowledged.values()) - acknowledged[max(returned & acknowledged.keys())]
         print(f"lost {lost_ms / 1000:.1f} s of commits; the cluster had reported at most {worst_ms / 1000:.1f} s")
+        if disasters == 1:
+            return
         query(url, "INSERT INTO orders VALUES (-1)")
         wanted_ms = time.time_ns() // 1_000_000 + 3_000
         is_idle = lambda loss: loss and loss.lost_ms == 0 and loss.safe_ms > wanted_ms
