@@ -2,8 +2,12 @@
 
 import asyncio
 
+from loggos.files.limits import JOIN_WAIT_MS
+from loggos.fleet.commands import AGENT
+from loggos.node.registrations.state_machine import Register
 from tests.files.simulation.kit import BLOCK, block_directory
 from tests.files.simulation.play import data, story
+from tests.files.test_planned_stops import on_node
 
 
 @story()
@@ -22,6 +26,14 @@ async def test_small_files_share_a_block_and_its_syncs(play):
     assert len(block_directory(play.host(2)).entries) == 1
     assert play.blocks("/f99")[0].length < 10 * 512, "each sync begins a piece"
     assert await play.get("/f57", at=3) == data(20, 57)
+
+
+@story(nodes=2)
+async def test_a_write_with_fewer_nodes_than_replicas_does_not_take_an_agent_for_a_starting_data_node(play):
+    await on_node(play, 1, lambda node: node.placement.propose(Register(1, AGENT, 1, 600_000, 0, None, (), 0)))
+    began_s = (loop := asyncio.get_running_loop()).time()
+    await play.put("/f", data(3 * BLOCK), replication=3)
+    assert loop.time() - began_s < JOIN_WAIT_MS / 1000
 
 
 async def half_sent(play, **parameters):

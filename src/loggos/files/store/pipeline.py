@@ -23,6 +23,7 @@ from loggos.files.commands import AllocateBlock, CommitBlock, SealBlock
 from loggos.files.context import BLOCKS, FilesContext, address_of
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import JOIN_WAIT_MS, MIN_REPLICATION, PACKETS_MAX, PIPELINE_PACKETS, PLACEMENT_TIMEOUT_MS, RETRY_MS
+from loggos.files.state_machine import REGISTRATION
 from loggos.files.store import block_format
 from loggos.files.store.peers import BlockPeers
 from loggos.files.store.transfer_protocol import DISK_FULL, BlockRequest, BlockRequestError, BlockResponse, FrameType
@@ -137,7 +138,7 @@ class PipelineFactory:
         registrations = [
             registration
             for registration in context.members.registrations
-            if not registration.is_fenced and address_of(context, registration.node, BLOCKS)
+            if registration.kind == REGISTRATION and not registration.is_fenced and address_of(context, registration.node, BLOCKS)
         ]
         found = [
             registration.node
