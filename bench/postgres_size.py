@@ -23,7 +23,7 @@ from loggos.fleet.postgres.programs import DatabaseError, installed_versions, ru
 from loggos.testing import start_cluster
 
 MEMORY_MIB: Final = 1_024
-SAMPLE_S: Final = 1.0
+SAMPLE_S: Final = 2.0
 FLEET_FILE: Final = '[postgres.db]\nversion = {version}\nreplicas = {replicas}\nmemory = "{memory}MiB"\nsize = "{size}GiB"\n'
 TABLE: Final = "CREATE TABLE events (id bigint PRIMARY KEY, at timestamptz, account int, token text, body text)"
 ROWS: Final = 200_000  # of one transaction
@@ -72,11 +72,21 @@ class Site:
             first += ROWS
 
 
-def _memory_mib() -> Counter[str]:
+def _processes(folder: Path) -> set[psutil.Process]:
+    """Return what this program has started. A runner leaves its parent, but its arguments name the cluster's folder."""
+    runners = [each for each in psutil.process_iter(["cmdline"]) if f'"{folder}/' in " ".join(each.info["cmdline"] or ())]
+    found = set(runners)
+    for parent in (psutil.Process(), *runners):
+        with suppress(psutil.Error):
+            found.update(parent.children(recursive=True))
+    return found
+
+
+def _memory_mib(folder: Path) -> Counter[str]:
     """Return the proportional set size of the largest instance, of the drill, and of the largest other process."""
     tasks = Counter[str]()
     largest = Counter[str]()
-    for process in psutil.Process().children(recursive=True):
+    for process in _processes(folder):
         with suppress(psutil.Error):
             size = process.memory_full_info().pss >> 20
             # PostgreSQL overwrites its variables with the titles of its processes.
@@ -91,13 +101,13 @@ def _memory_mib() -> Counter[str]:
     return largest
 
 
-def _measure(label: str, step: Callable[[], object]) -> tuple[str, ...]:
+def _measure(label: str, step: Callable[[], object], folder: Path) -> tuple[str, ...]:
     peaks = Counter[str]()
     is_over = threading.Event()
 
     def sample() -> None:
         while not is_over.wait(SAMPLE_S):
-            peaks.update(_memory_mib() - peaks)
+            peaks.update(_memory_mib(folder) - peaks)
 
     threading.Thread(target=sample, daemon=True).start()
     began_s = time.monotonic()
@@ -134,9 +144,10 @@ def main() -> int:
             "upgrade": lambda: site.loggos("db", "upgrade", "db", "--to", str(later), "--timeout", "0"),
             "clone": lambda: site.apply(later, 2),
         }
-        rows = [_measure(label, step) for label, step in steps.items()]
+        folder = Path(cluster.nodes[0]["data"]).parent
+        rows = [_measure(label, step, folder) for label, step in steps.items()]
     result.facts["systems"] = f"Loggos {__version__}, two secured nodes; PostgreSQL {earlier} and {later} in {MEMORY_MIB:,} MiB"
-    result.facts["method"] = "one run; memory is the proportional set size, read every second, without the page cache"
+    result.facts["method"] = "one run; memory is the proportional set size, read every 2 s, without the page cache"
     columns = ("step", "time", "an instance, MiB", "the drill's task, MiB", "the largest other process, MiB")
     result.tables.append(report.Table("Time and peak memory", columns, rows))
     return report.conclude(result, given.record, parser.prog)
