@@ -4,6 +4,7 @@ import json
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from loggos.base.events import NodeReplaced
 from loggos.fleet.postgres.service import POSTGRES
@@ -60,6 +61,12 @@ def test_the_archive_is_recommended_only_if_no_running_standby_can_be_promoted(s
     view = database_view(world.machine, tree_of(HEALTHY | change), world.workload())
     (found,) = database_problems(view, POSTGRES)
     assert ("Only replica 0 or replica 1 can" in found.problem.remedy) == (standby is None)
+
+
+def test_a_rotation_that_has_not_ended_is_a_problem():
+    world, _ = running()
+    view = replace(database_view(world.machine, tree_of(HEALTHY), world.workload()), is_rotating=True)
+    assert [each.problem.kind for each in database_problems(view, POSTGRES)] == ["database_rotating"]
 
 
 def test_a_waiting_replica_is_blamed_on_its_node_until_that_is_replaced():

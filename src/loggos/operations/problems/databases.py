@@ -29,3 +29,7 @@ def database_problems(view: DatabaseView, managed: Managed) -> Iterator[Found]:
     causes = (f"replica_waiting:{view.name}", *outages({each.node for each in view.instances}, "agent"))
     for each in managed.status_part().troubles(view):
         yield Found(problem(each.kind, view.name, each.what, each.cause, each.remedy, PAGE), causes if each.is_outage else ())
+    if view.is_rotating:
+        what = f"The former credentials of {view.name} may still work"
+        remedy = f"`loggos db rotate {view.name}` shows what it waits for. With --now, it waits for no task"
+        yield Found(problem("database_rotating", view.name, what, "Their rotation has not ended", remedy, PAGE))
