@@ -1,6 +1,6 @@
 """The program of a drill finds each kind of damage in an archive, and names it.
 
-A backup stores an archive's files as they are, so `loggos backup verify` accepts all of these (test_drills.py shows one).
+A backup stores an archive's files as they are, so `loggos backup verify` accepts all of these.
 """
 
 import gzip
@@ -23,14 +23,17 @@ import snappy
 
 from loggos.base.users import process_user
 from loggos.fleet.postgres.archive import Archive
+from loggos.fleet.postgres.archive_status import FLUSHED_ZNODE
 from loggos.fleet.postgres.drill_task import Message, Report, Request
+from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.postgres.programs import find_programs
 from loggos.fleet.workloads import Postgres
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.databases.drill import needed_objects
 from loggos.testing import start_cluster
-from tests.fleet.postgres.kit import needs_postgres
+from tests.fleet.postgres.kit import apply, needs_postgres
 from tests.fleet.postgres.programs import wheels
+from tests.fleet.running import running_fleet
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.timeout(900), needs_postgres]
@@ -52,6 +55,7 @@ os.execv(sys.executable, [sys.executable, "-m", "loggos.fleet.postgres.drill"])
 SCHEMA = """
 CREATE EXTENSION dblink;
 SET ROLE app;
+CREATE SEQUENCE numbers;
 CREATE TABLE orders (id int PRIMARY KEY);
 CREATE TABLE notes AS SELECT n, ARRAY[n] tags FROM generate_series(1, 500) n;
 CREATE INDEX notes_tags ON notes USING gin (tags);
@@ -76,6 +80,7 @@ LOSE_LIBRARY = """
 CREATE EXTENSION citext; CREATE TABLE named (name citext PRIMARY KEY); INSERT INTO named VALUES ('a'), ('b');
 UPDATE pg_proc SET probin = '$libdir/absent' WHERE probin LIKE '%citext'
 """
+FLUSHED = f"{namespace_of('db')}/{FLUSHED_ZNODE}"
 QUERY = "SELECT count(*) = 5 FROM orders;"
 
 
@@ -268,6 +273,36 @@ def test_a_drill_fails_and_names_the_damage(site, name):
     assert report.is_damage and cause.format(middle=site.middle, last=site.last) in report.error
 
 
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory):
+    """Its database is stopped, so that nothing repairs the archive."""
+    with running_fleet(1) as running:
+        apply(running, tmp_path_factory.mktemp("db"), f'[postgres.db]\ndrill_query = "{QUERY}"')
+        running.cli("fleet", "stop", "db")
+        wait_for(lambda: running.tasks("db", "ended"), "the instance's end")
+        yield running
+
+
+@pytest.mark.parametrize("name", [*DAMAGES][::2] + ["none"])
+def test_verify_accepts_a_stored_backup_that_the_command_fails(site, fleet, tmp_path, name):
+    damage, cause = DAMAGES.get(name, (lambda _: {}, "db: passed"))
+    for key, data in (site.objects | damage(site)).items():
+        if data is not None:
+            (tmp_path / key).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / key).write_bytes(data)
+    fleet.cli("fs", "rm", "-r", "/postgres.db/1")
+    fleet.cli("fs", "put", str(tmp_path / "1"), "/postgres.db/1")
+    fleet.cli("znode", "create", FLUSHED, check=False)
+    fleet.cli("znode", "set", FLUSHED, f"1 {site.last}")
+    store = str(tmp_path / "store")
+    fleet.cli("backup", store, check=False)  # which warns of some damages
+    fleet.cli("backup", "verify", store)
+    done = fleet.cli("backup", "drill", store, check=False)
+    print(done.stdout)
+    said = " ".join((done.stdout + done.stderr).split())
+    assert done.returncode == (name != "none") and cause.format(middle=site.middle, last=site.last) in said
+
+
 def test_a_sound_archive_passes(site):
     report = site.drill({}, f"{QUERY[:-1]} WHERE current_user = 'app' -- a comment")
     assert not report.error and report.recovery_ms > 0 and report.last_commit_ms > 0
@@ -281,6 +316,12 @@ def test_the_owners_settings_do_not_make_a_sound_archive_fail(site):
 def test_a_library_that_the_node_lacks_is_not_damage(site):
     report = site.drill(site.without_library)
     assert "absent" in report.error and not report.is_damage
+
+
+@pytest.mark.parametrize("query", ["SELCT 1", "SELECT nextval('numbers')"])
+def test_a_query_that_no_database_would_run_is_not_damage(site, query):
+    report = site.drill({}, query)
+    assert "drill_query has failed" in report.error and not report.is_damage
 
 
 def test_an_older_base_backup_does_not_stand_in_for_the_newest(site):

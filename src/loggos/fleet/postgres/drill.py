@@ -80,6 +80,7 @@ WHERE relpersistence = 'p' AND path IS NOT NULL AND (size IS NULL OR size = 0 AN
 _NOT_THE_BACKUP: Final = re.compile(
     r"No space left|out of memory|this machine|cannot be started|archive \S+ is not available"
     r"|could not access file|could not load library|lock timeout"  # the node lacks an extension; a prepared transaction
+    r"|drill_query has failed: (syntax error|cannot execute .+ in a read-only|canceling statement)"
 )
 
 Send = Callable[[Message], None]
