@@ -60,6 +60,15 @@ def test_the_parts_of_the_url_suffice_to_connect(fleet):
     assert query(psycopg.conninfo.make_conninfo(sslmode="verify-full", **options), "SELECT count(*) FROM born") == [(1,)]
 
 
+def test_a_notification_reaches_a_listener_through_the_stable_address(fleet):
+    url = url_of(fleet)
+    with psycopg.connect(url, autocommit=True) as listener:
+        assert listener.execute("SELECT inet_server_port()").fetchone() != (listener.info.port,)
+        listener.execute("LISTEN orders")
+        query(url, "NOTIFY orders, 'paid'")
+        assert [each.payload for each in listener.notifies(timeout=120, stop_after=1)] == ["paid"]
+
+
 def test_another_version_is_refused_although_the_file_named_none(fleet, folder):
     done = apply(fleet, folder, FIRST + "version = 98", check=False)
     assert done.returncode == 2 and "loggos db upgrade" in " ".join(done.stderr.split())
