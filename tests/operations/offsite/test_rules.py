@@ -15,7 +15,7 @@ from tests.operations.offsite.kit import backup_info, history, segment
 
 HISTORY = "00000002.history"
 NOW_MS = 100 * HOUR_MS
-SOURCE = Source("db", "/postgres.db/1", folder=7, revision=1, newest=segment(5), wal_files=5, lsn=6 * SEGMENT_BYTES + 96)
+SOURCE = Source("db", "/postgres.db/1", folder=7, revision=1, newest=segment(5), wal_files=5, lsn=6 * SEGMENT_BYTES)
 SHIPPED = Shipped(7, 1, SOURCE.chance, segment(5), NOW_MS - 42_000)
 
 
@@ -85,7 +85,8 @@ def test_nothing_follows_before_the_first_backup():
     ("given", "expected"),
     [
         (state(), "nothing"),
-        (state(replace(SOURCE, lsn=SOURCE.lsn + 8)), "42 s of commits"),
+        (state(replace(SOURCE, lsn=SOURCE.lsn + 80)), "42 s of commits"),  # the commit of a transaction that spanned a switch
+        (state(replace(SOURCE, lsn=SOURCE.lsn + 96)), "42 s of commits"),  # the same, with two savepoints
         (state(replace(SOURCE, newest=segment(4, 2))), "42 s of commits"),  # the store has a deposed primary's segments
         (state(replace(SOURCE, lsn=0), replace(SHIPPED, safe_ms=0)), "unknown"),
         (state(replace(SOURCE, folder=8)), "unknown"),
@@ -110,7 +111,13 @@ def test_only_evidence_shows_that_nothing_would_be_lost(given, expected):
 )
 def test_a_position_counts_only_if_it_is_current_and_on_the_archives_timeline(znodes, newest, is_stopped, expected):
     present = {"status": b'{"optime": 7}', **znodes}
-    assert primary_position(lambda name: present.get(name, b""), newest, is_stopped=is_stopped) == expected
+    assert primary_position(lambda name: present.get(name, b""), newest, is_stopped=is_stopped, age_ms=0) == expected
+
+
+@pytest.mark.parametrize(("offset", "age_ms", "expected"), [(96, 25_000, 96), (96, 30_000, 0), (136, HOUR_MS, 136)])
+def test_only_time_shows_that_the_first_record_of_a_segment_is_no_commit(offset, age_ms, expected):
+    present = {"status": b'{"optime": %d}' % (SOURCE.lsn + offset), "leader": b"replica_0", "history": b""}
+    assert primary_position(present.get, segment(5), is_stopped=False, age_ms=age_ms) == SOURCE.lsn + expected
 
 
 def test_shipping_that_stalls_without_an_error_is_a_problem():

@@ -70,7 +70,7 @@ def test_wal_follows_through_outages_gaps_and_prunes(machine, tmp_path):
         site.archive(segment(255))
         site.archive("00000002.history", content=history(256))
         site.archive(segment(256, 2))
-        site.publish("db", "1/status", optime=257 * SEGMENT_BYTES + 96)
+        site.publish("db", "1/status", optime=257 * SEGMENT_BYTES)
         assert site.await_shipped(segment(256, 2)).text == "nothing"
     assert not any(b"the WAL" in path.read_bytes() or "db" in path.name.split(".") for path in folder.glob("wal/*/*"))
 

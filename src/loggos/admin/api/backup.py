@@ -165,7 +165,8 @@ async def survey(call: AdminCall, arguments: Arguments) -> Survey:
         raise NotReadyError(f"the cluster has no leader, or has not reached feature level {OFFSITE_LEVEL}")
     config = call.node.config
     hosts = dict.fromkeys([config.seen_locally(config.client_address), *call.node.member.client_addresses().values()])
-    return msgspec.structs.replace(take_survey(replica.registry), hosts=tuple(filter(None, hosts)))
+    found = take_survey(replica.registry, call.node.env.clock.wall_ms())
+    return msgspec.structs.replace(found, hosts=tuple(filter(None, hosts)))
 
 
 async def list_losses(call: AdminCall, arguments: Arguments) -> list[Loss]:

@@ -13,7 +13,6 @@ from loggos.fleet.postgres.archive import FORK, SEGMENT_BYTES, position
 
 _SEGMENTS_PER_LOG: Final = 256
 _KEY: Final = re.compile(r"wals/(?:[0-9A-F]{16}/([0-9A-F]{24})|([0-9A-F]{8}\.history))\.gz")
-_IDLE_BYTES: Final = 96  # a segment's header, and the list of running transactions that follows a switch. No commit fits
 _BASE_BACKUPS_TRIED: Final = 2  # by a recovery
 
 Read = Callable[[str], bytes]
@@ -31,7 +30,7 @@ def segments_in(keys: Collection[str]) -> list[str]:
 
 def covers(segment: str, lsn: int) -> bool:
     """Return whether the WAL up to `segment` has every commit of a primary whose position is `lsn`. 0 means unknown."""
-    return bool(segment) and 0 < lsn <= (position(segment) + 1) * SEGMENT_BYTES + _IDLE_BYTES
+    return bool(segment) and 0 < lsn <= (position(segment) + 1) * SEGMENT_BYTES
 
 
 def _forks(history: bytes) -> dict[int, int]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -16,6 +16,7 @@ from loggos.files.namespace.inodes import Directory
 from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.fleet.commands import FLEET
 from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.postgres.archive import SEGMENT_BYTES
 from loggos.fleet.postgres.names import ARCHIVE_PREFIX, namespace_of
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule import row_name
@@ -27,6 +28,7 @@ from loggos.operations.settings import SETTINGS, SettingsStateMachine
 
 if TYPE_CHECKING:
     from loggos.coordination.state_machine import CoordinationStateMachine
+    from loggos.coordination.tree import Znode
     from loggos.files.namespace.tree import InodeTree
     from loggos.fleet.table_rows import Workload
     from loggos.fleet.tables import FleetTables
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
 DRILL_PREFIX: Final = f"{ARCHIVE_PREFIX}drill--"
 _ARCHIVES_MAX: Final = 256  # so that a `Progress` fits into a setting
 _LAST_FOLDERS: Final = 64  # of WAL, among which the newest segment is looked for
+_IDLE_BYTES: Final = 96  # a segment's header, and the list of running transactions that may follow a switch
+_IDLE_MS: Final = 30_000  # A commit can be as short as that list, but PostgreSQL logs another list within 25 s after it.
 
 
 def buckets_in(tree: InodeTree) -> list[str]:
@@ -44,7 +48,7 @@ def buckets_in(tree: InodeTree) -> list[str]:
     return [name for name, node in found if name.startswith(ARCHIVE_PREFIX) and isinstance(node, Directory)]
 
 
-def take_survey(registry: StateMachineRegistry) -> Survey:
+def take_survey(registry: StateMachineRegistry, now_ms: int) -> Survey:
     """Return the present state of the archives, the files and the backups."""
     backups = list(cast(BackupsStateMachine, registry.machines[BACKUPS]).backups)
     files = cast("FilesStateMachine | None", registry.machines.get(FILES))
@@ -53,14 +57,14 @@ def take_survey(registry: StateMachineRegistry) -> Survey:
     fleet = cast("FleetTables | None", registry.machines.get(FLEET))
     owners = {managed_of(fleet.spec_of(row)).archive(row.name): row for row in fleet.workloads} if fleet else {}
     buckets = buckets_in(files.tree)
-    found = (_source(registry, files.tree, each, owners.get(each)) for each in buckets)
+    found = (_source(registry, files.tree, each, owners.get(each), now_ms) for each in buckets)
     # Each batch of changes replaces the receipt of its node.
     changes = zlib.crc32(msgspec.json.encode(sorted((each.node, each.done) for each in files.receipts)))
     is_drilling = any(each.startswith(DRILL_PREFIX) for each in buckets)
     return Survey(list(filter(None, found)), backups, changes if files.tree.root.children else 0, is_drilling)
 
 
-def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None) -> Source | None:
+def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner: Workload | None, now_ms: int) -> Source | None:
     database, revision = (owner.name, owner.stable) if owner else (bucket.removeprefix(ARCHIVE_PREFIX), 0)
     namespace = namespace_of(database)
     generation = _number(_znode(registry, f"{namespace}/generation"), "founded")
@@ -69,17 +73,25 @@ def _source(registry: StateMachineRegistry, tree: InodeTree, bucket: str, owner:
         return None
     newest = _newest(tree, wals)
     is_stopped = owner is None or owner.is_stopped
-    lsn = primary_position(lambda name: _znode(registry, f"{namespace}/{generation}/{name}"), newest, is_stopped=is_stopped)
+    scope = f"{namespace}/{generation}"
+    recorded = _znodes(registry).get(f"{scope}/status".encode())  # Patroni writes it only when it changes.
+    age_ms = now_ms - recorded.mtime if recorded else 0
+    lsn = primary_position(lambda name: _znode(registry, f"{scope}/{name}"), newest, is_stopped=is_stopped, age_ms=age_ms)
     return Source(database, f"/{bucket}/{generation}", folder.id, revision, newest, wals.files, base.length, lsn)
 
 
-def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: bool) -> int:
-    """Return the LSN in Patroni's znodes, or 0 if it may be outdated or is on a later timeline than the segment `newest`."""
+def primary_position(znode: Callable[[str], bytes], newest: str, *, is_stopped: bool, age_ms: int) -> int:
+    """Return the LSN in Patroni's znodes, or 0 if it may be outdated or is on a later timeline than the segment `newest`.
+
+    The LSN has not changed for `age_ms`. If that shows its segment to have no commit, the result is the segment's start.
+    """
     timeline = 1
     with suppress(msgspec.MsgspecError, UnicodeError, IndexError, TypeError):
         timeline += msgspec.json.decode(znode("history"), type=list[list[Any]])[-1][0]
     is_current = is_stopped or znode("leader")  # A primary that is cut off can still commit.
-    return _number(znode("status"), "optime") if is_current and newest[:8] >= f"{timeline:08X}" else 0
+    lsn = _number(znode("status"), "optime") if is_current and newest[:8] >= f"{timeline:08X}" else 0
+    offset = lsn % SEGMENT_BYTES
+    return lsn - offset if offset <= _IDLE_BYTES and age_ms >= _IDLE_MS else lsn
 
 
 def _newest(tree: InodeTree, wals: Directory) -> str:
@@ -90,8 +102,12 @@ def _newest(tree: InodeTree, wals: Directory) -> str:
     return ""
 
 
+def _znodes(registry: StateMachineRegistry) -> Mapping[bytes, Znode]:
+    return cast("CoordinationStateMachine", registry.machines[MACHINE_ID]).tree.nodes
+
+
 def _znode(registry: StateMachineRegistry, path: str) -> bytes:
-    znode = cast("CoordinationStateMachine", registry.machines[MACHINE_ID]).tree.nodes.get(path.encode())
+    znode = _znodes(registry).get(path.encode())
     return znode.data or b"" if znode else b""
 
 
@@ -115,7 +131,7 @@ def _progresses(registry: StateMachineRegistry) -> Iterator[tuple[Progress, str]
 
 def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool) -> list[Loss]:
     """Return what each database would lose, for each schedule. Without a leader, commits continue but are not recorded."""
-    survey = take_survey(registry)
+    survey = take_survey(registry, now_ms)
     if not has_leader:
         survey = replace(survey, sources=[replace(source, lsn=0) for source in survey.sources])
     return [loss for each in _progresses(registry) for loss in status.losses(survey, *each, now_ms)]
@@ -123,4 +139,4 @@ def all_losses(registry: StateMachineRegistry, now_ms: int, *, has_leader: bool)
 
 def offsite_problems(registry: StateMachineRegistry, now_ms: int) -> list[Problem]:
     """Return the problems of all schedules."""
-    return [found for each in _progresses(registry) for found in status.problems(take_survey(registry), *each, now_ms)]
+    return [found for each in _progresses(registry) for found in status.problems(take_survey(registry, now_ms), *each, now_ms)]
