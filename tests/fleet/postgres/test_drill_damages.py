@@ -283,7 +283,7 @@ def fleet(tmp_path_factory):
         yield running
 
 
-@pytest.mark.parametrize("name", [*DAMAGES][::2] + ["none"])
+@pytest.mark.parametrize("name", [*list(DAMAGES)[::2], "none"])
 def test_verify_accepts_a_stored_backup_that_the_command_fails(site, fleet, tmp_path, name):
     damage, cause = DAMAGES.get(name, (lambda _: {}, "db: passed"))
     for key, data in (site.objects | damage(site)).items():
