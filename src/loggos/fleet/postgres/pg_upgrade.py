@@ -61,8 +61,10 @@ def upgrade(old: Path, new: Path, source: Path, target: Path, settings: Mapping[
         with _serving(new, target, folder, variables):
             if (script := folder / "update_extensions.sql").exists():
                 run([new / "psql", "-Xq", "--set=ON_ERROR_STOP=1", f"--file={script}"], env=variables)
-            # Not in stages, whose first would replace the statistics that PostgreSQL 18 carries over with worse ones.
-            run([new / "vacuumdb", "--all", "--analyze-only"], env=variables)
+            # vacuumdb would skip partitioned tables, and empty the search path on which the function of an index may rely.
+            psql = [new / "psql", "-XAtq", "--set=ON_ERROR_STOP=1"]
+            for database in run(psql, "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn", variables).splitlines():
+                run(psql, "ANALYZE", {**variables, "PGDATABASE": database})
 
 
 def _reason(output: str, target: Path) -> str:
