@@ -62,7 +62,7 @@ def upgrade(
     elif record.phase != FAILED:
         print(*map(text.wrapped, _summary(name, record)), sep="\n")
     if record.phase == FAILED and not confirms:
-        state = f"{name} continues with PostgreSQL {record.source}. {_pause(record) or 'It was not stopped.'}"
+        state = f"{name} continues with PostgreSQL {record.source}.{_pause(record)}"
         failure = f"the move to PostgreSQL {record.target} failed: {record.failure.rstrip('.')}"
         raise CommandError(Situation.NEGATIVE_RESULT, f"{failure}. {state}")
 
@@ -95,14 +95,16 @@ def _follow(api: FleetClient, name: str, record: Upgrade, options: ChangeOptions
 
 
 def _pause(record: Upgrade) -> str:
-    return f"Commits paused for {(record.resumed_ms - record.paused_ms) / 1000:.0f} s." if record.resumed_ms else ""
+    if record.paused_ms and record.resumed_ms:
+        return f" Commits paused for {(record.resumed_ms - record.paused_ms) / 1000:.0f} s."
+    return " It was not stopped." if record.phase == FAILED and not (record.paused_ms or record.resumed_ms) else ""
 
 
 def _summary(name: str, record: Upgrade) -> Iterator[str]:
     if not record.phase:
         yield f"{name} has not been upgraded. Begin with `loggos db upgrade {name} --to VERSION`."
     if record.phase == DONE:
-        yield f"{name} has PostgreSQL {record.target}. {_pause(record)}"
+        yield f"{name} has PostgreSQL {record.target}.{_pause(record)}"
         yield f"If its fleet file has the key `version`, write version = {record.target} before the next apply."
     if record.phase == DONE and record.is_revert:
         command = f"`loggos db restore {name} --time '{utc_text(record.saved_ms)}' --as NEW`"

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 
 from loggos.fleet.postgres.programs import find_programs
 from loggos.fleet.postgres.upgrade_record import ANSWER_MS, CHECKING, DONE, FAILED, WORKING, Upgrade, WayBack
@@ -27,6 +28,13 @@ if os.geteuid() == 0:  # after the imports, because only root may be able to rea
 old, new, here, settings = find_programs({OLD}), find_programs({NEW}), Path.cwd(), {SETTINGS}
 """
 REHEARSE = "rehearse(old, new, {'PGHOST': str(here), 'PGUSER': 'postgres'}, here / 'scratch', settings)"
+# vacuumdb skips a partitioned table, as autovacuum does. It also empties the search path, which up to version 16 an index may use.
+HARD_TO_ANALYZE = f"""
+CREATE TABLE parent (n int) PARTITION BY LIST (n); CREATE TABLE child PARTITION OF parent DEFAULT; INSERT INTO parent VALUES (1);
+CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1;
+CREATE FUNCTION plus(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN n + {"public." * (NEW >= 17)}one(); END';
+CREATE INDEX ON child (plus(n))
+"""
 
 
 class Folder:
@@ -80,11 +88,13 @@ def test_a_rehearsal_names_the_obstacle_and_an_upgrade_keeps_the_old_data(folder
     assert "public.t.odd" in folder.call(REHEARSE, check=False)
     assert not (folder.path / "scratch").exists()
     folder.sql("ALTER TABLE t DROP odd")
+    folder.sql(HARD_TO_ANALYZE)
     folder.serve()
     folder.call("upgrade(old, new, here / 'old', here / 'new', settings)")
     folder.serve(NEW, "new")
     assert folder.sql("SELECT name FROM pg_available_extensions WHERE installed_version <> default_version") == []
     assert folder.sql("SELECT attname FROM pg_stats WHERE tablename = 't'") == [("n",)]
+    assert folder.sql("SELECT attname FROM pg_stats WHERE tablename = 'parent'") == [("n",)]
     assert folder.sql("DELETE FROM t RETURNING current_setting('data_checksums')") == [("on",)] * 9
     folder.serve(OLD, "old")
     assert folder.sql("SELECT count(*) FROM t") == [(9,)]
@@ -97,6 +107,13 @@ def test_only_an_unanswered_request_expires_and_nothing_undoes_an_outcome():
     assert expired.phase == FAILED and expired.failure.startswith("replica 1 did not answer")
     assert Upgrade(WORKING).at(10 * ANSWER_MS).is_active
     assert Upgrade(DONE).failed("late") == Upgrade(DONE)
+
+
+def test_a_database_that_was_restored_from_the_middle_of_an_upgrade_claims_no_pause():
+    done = Upgrade(DONE, 14, 15, paused_ms=5, generation=1, next_generation=2)
+    assert done.resumed(2, 9) == replace(done, resumed_ms=9)
+    assert replace(done, step="exchanging the data").resumed(3, 9) == replace(done, paused_ms=0, resumed_ms=9)
+    assert [replace(done, phase=FAILED).resumed(each, 9).paused_ms for each in (1, 2)] == [5, 0]
 
 
 def test_the_way_back_is_lost_with_its_volume():

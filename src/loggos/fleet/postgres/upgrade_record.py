@@ -46,7 +46,7 @@ class Upgrade(msgspec.Struct, frozen=True):
     step: str = ""  # what the worker is doing
     failure: str = ""
     started_ms: int = 0
-    paused_ms: int = 0  # when commits ended
+    paused_ms: int = 0  # when commits ended; 0 together with `resumed_ms` if the length of the pause is unknown
     saved_ms: int = 0  # a time to which a restore gives the last state of `generation`
     resumed_ms: int = 0
     way_back: WayBack | None = None
@@ -75,6 +75,12 @@ class Upgrade(msgspec.Struct, frozen=True):
     def failed(self, reason: str) -> Upgrade:
         """Return it as failed, unless its outcome is decided."""
         return replace(self, phase=FAILED, failure=reason, step="") if self.is_active else self
+
+    def resumed(self, generation: int, now_ms: int) -> Upgrade:
+        """Return it once `generation` commits. One that was recovered, as from a backup taken in the pause, did not end that."""
+        if generation == (self.next_generation if self.phase == DONE else self.generation):
+            return replace(self, resumed_ms=now_ms)
+        return replace(self, paused_ms=0, resumed_ms=now_ms, step="")
 
     def at(self, now_ms: int) -> Upgrade:
         """Return it as of a time. A request expires, so that it cannot surprise a database that starts much later."""

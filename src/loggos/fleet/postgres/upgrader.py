@@ -254,7 +254,7 @@ class Upgrader:
         if record.paused_ms and not record.resumed_ms and self._instance.server.is_primary():
             roles = [member["role"] for member in self._instance.server.api("/cluster")["members"]]
             if "sync_standby" in roles or not self._instance.server.api("/config").get("synchronous_mode_strict"):
-                self._change(lambda now: replace(now, resumed_ms=_now_ms()))
+                self._change(lambda now: now.resumed(scope, _now_ms()))
         shutil.rmtree(self._later, ignore_errors=True)
         if record.way_back is None or record.way_back.volume != self._own:
             shutil.rmtree(self._earlier, ignore_errors=True)
