@@ -12,6 +12,7 @@ import struct
 import threading
 import time
 import zlib
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from loggos.fleet.postgres.archive import UPLOAD_SOCKET, Archive
 UPLOADS: Final = 3  # at once. With one, a bulk load that waits for nothing outruns the archive
 STANDBY_WAIT_S: Final = 3.0  # for the primary's upload of the same segment
 POLL_S: Final = 0.3
+CHUNK_BYTES: Final = 256 << 10  # whole segments would stay in the process's heap, which counts against the database's memory
 
 
 class Uploader:
@@ -62,17 +64,14 @@ class Uploader:
         self._uploads.pop(wanted[0]).result()
 
     def _upload(self, s3: Any, generation: str, path: Path) -> None:
-        import cramjam  # Barman's dependency, whose gzip takes half the time of zlib's
-
         folder = "" if path.suffix else f"{path.name[:16]}/"
         key = f"{generation}/wals/{folder}{path.name}.gz"
-        content = path.read_bytes()
-        trailer = struct.pack("<II", zlib.crc32(content), len(content))  # of its gzip file (RFC 1952)
+        trailer = _gzip_trailer(path)
         is_standby = (path.parent.parent / "standby.signal").exists()
         deadline_s = time.monotonic() + STANDBY_WAIT_S * is_standby
         while self._trailer(s3, key) != trailer:
             if time.monotonic() >= deadline_s:
-                s3.put_object(Bucket=self._archive.bucket, Key=key, Body=bytes(cramjam.gzip.compress(content, level=1)))
+                s3.put_object(Bucket=self._archive.bucket, Key=key, Body=_compressed(path, trailer))
                 return
             time.sleep(POLL_S)
 
@@ -80,3 +79,30 @@ class Uploader:
         with suppress(s3.exceptions.ClientError):
             return bytes(s3.get_object(Bucket=self._archive.bucket, Key=key, Range="bytes=-8")["Body"].read())
         return b""
+
+
+def _chunks(path: Path) -> Iterator[bytes]:
+    with path.open("rb", buffering=0) as file:
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk
+
+
+def _gzip_trailer(path: Path) -> bytes:
+    """Return the last bytes of a file's gzip form (RFC 1952)."""
+    checksum = size = 0
+    for chunk in _chunks(path):
+        checksum = zlib.crc32(chunk, checksum)
+        size += len(chunk)
+    return struct.pack("<II", checksum, size)
+
+
+def _compressed(path: Path, trailer: bytes) -> bytes:
+    import cramjam  # Barman's dependency, whose gzip takes half the time of zlib's
+
+    compressor = cramjam.gzip.Compressor(level=1)
+    for chunk in _chunks(path):
+        compressor.compress(chunk)
+    content = bytes(compressor.finish())
+    if not content.endswith(trailer):  # A later attempt has stored it, and PostgreSQL has reused the file.
+        raise OSError(f"{path.name} has changed")
+    return content
