@@ -9,7 +9,18 @@ from loggos.operations.backup.state_machine import BackupRow
 from loggos.operations.offsite.duty import merged
 from loggos.operations.offsite.job import Report
 from loggos.operations.offsite.replay import key_of, recovery_path, replay_path
-from loggos.operations.offsite.status import Progress, Shipped, Source, Survey, Task, due_tasks, losses, problems, safe_ms
+from loggos.operations.offsite.status import (
+    STALL_MS,
+    Progress,
+    Shipped,
+    Source,
+    Survey,
+    Task,
+    due_tasks,
+    losses,
+    problems,
+    safe_ms,
+)
 from loggos.operations.offsite.survey import primary_position
 from tests.operations.offsite.kit import backup_info, history, segment
 
@@ -137,6 +148,13 @@ def test_a_failure_is_a_problem_that_names_the_loss():
     failures = {Task.SHIP: Failure("cannot write", NOW_MS, NOW_MS, node=2)}
     [found] = problems(*state(replace(SOURCE, lsn=2 * SOURCE.lsn), failures=failures))
     assert found.cause == "on node 2: cannot write. What a disaster would lose: db: 42 s of commits"
+
+
+def test_a_long_wait_for_the_lock_of_a_prune_is_a_problem():
+    waiting = lambda since_ms: state(shipped=None, failures={Task.INTERIM: Failure("locked", since_ms, NOW_MS, 0, node=2)})
+    assert not list(problems(*waiting(NOW_MS - STALL_MS)))
+    [found] = problems(*waiting(NOW_MS - STALL_MS - 1))
+    assert found.cause == "on node 2: locked. What a disaster would lose: db: unknown"
 
 
 def test_a_task_that_ends_late_undoes_nothing():

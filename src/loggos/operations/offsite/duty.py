@@ -88,7 +88,7 @@ def merged(progress: Progress, task: Task, report: Report) -> Progress:
         if is_further:
             present = replace(present, segment=done.segment, gap_at=done.gap_at, safe_ms=max(done.safe_ms, present.safe_ms))
         databases[name] = replace(present, revision=done.revision, chance=done.chance) if task is Task.INTERIM else present
-    if report.error or report.is_postponed:
+    if report.error:
         return replace(progress, databases=databases)
     files = report.progress.files if task is Task.INTERIM else progress.files
     return replace(progress, databases=databases, files=files, rival=report.progress.rival)
@@ -189,7 +189,8 @@ class _Worker:
         context = self._context
         if report.is_postponed:
             self._postponed_s[task] = time.monotonic() + context.scaled(_RETRY_S)
-            return progress
+            first = progress.failures.get(task) or Failure(report.error, now_ms, now_ms, count=0, node=context.node)
+            return replace(progress, failures=progress.failures | {task: replace(first, retry_ms=now_ms)})
         failures = dict(progress.failures)
         count = earlier.count if (earlier := failures.pop(task, None)) else 0
         if report.error:

@@ -37,7 +37,7 @@ class Report(msgspec.Struct, frozen=True):
 
     progress: Progress = msgspec.field(default_factory=Progress)
     error: str = ""
-    is_postponed: bool = False
+    is_postponed: bool = False  # The error is only that a prune is running.
 
 
 class JobProcess:

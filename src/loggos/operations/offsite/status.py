@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 OFFSITE: Final = "backup-offsite"  # the kind of the setting that holds a `Progress`. It is named like its schedule
 OFFSITE_LEVEL: Final = 7  # A node of an earlier release would take a pruned interim backup for a vanished one.
-STALL_MS: Final = 900_000  # of commits that the store lacks, while archived WAL waits
+STALL_MS: Final = 900_000  # of commits that the store lacks, while archived WAL waits; and of waiting for a lock
 
 Samples = Mapping[int, int]  # for positions in a primary's WAL, the last time at which it was seen there
 
@@ -89,7 +89,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     renewed_ms: int = 0
     files: int = 0  # `Survey.files` before the last interim backup
     databases: dict[str, Shipped] = {}
-    failures: dict[Task, Failure] = {}
+    failures: dict[Task, Failure] = {}  # With a count of 0, the task has waited for a prune from `wall_ms` to `retry_ms`.
     rival: str = ""  # the newest backup in the store, if another cluster has taken it
 
     def of(self, source: Source) -> Shipped | None:
@@ -169,7 +169,8 @@ def _error(progress: Progress, shipped: Shipped | None) -> str:
         return f"another cluster has taken the newest backup there, {progress.rival}, so a restore would return that cluster"
     if shipped is not None and shipped.gap_at:
         return f"an archive has a gap after the segment {shipped.segment}, so its WAL waits for the next base backup"
-    return next((f"on node {each.node}: {each.reason}" for each in progress.failures.values()), "")
+    failures = (each for each in progress.failures.values() if each.count or each.retry_ms - each.wall_ms > STALL_MS)
+    return next((f"on node {each.node}: {each.reason}" for each in failures), "")
 
 
 def problems(survey: Survey, progress: Progress, location: str, now_ms: int) -> Iterator[Problem]:

@@ -168,10 +168,8 @@ def main() -> None:
     try:
         steps = _Steps(job, done)
         report = Report(steps.ship() if job.task is Task.SHIP else steps.take_interim())
-    except LockedError:
-        report = Report(is_postponed=True)
     except (LoggosError, OSError) as error:
-        report = Report(error=str(error)[:REASON_CHARS_MAX])
+        report = Report(error=str(error)[:REASON_CHARS_MAX], is_postponed=isinstance(error, LockedError))
     except Exception as error:  # its text may quote credentials, so only its place is reported
         frame = traceback.extract_tb(error.__traceback__)[-1]
         report = Report(error=f"{type(error).__name__} in {frame.filename}, line {frame.lineno}")
