@@ -28,7 +28,7 @@ if os.geteuid() == 0:  # after the imports, because only root may be able to rea
 old, new, here, settings = find_programs({OLD}), find_programs({NEW}), Path.cwd(), {SETTINGS}
 """
 REHEARSE = "rehearse(old, new, {'PGHOST': str(here), 'PGUSER': 'postgres'}, here / 'scratch', settings)"
-# vacuumdb skips a partitioned table, as autovacuum does. It also empties the search path, which up to version 16 an index may use.
+# vacuumdb skips a partitioned table, as autovacuum does. It also empties the search path, which an index may use up to 16.
 HARD_TO_ANALYZE = f"""
 CREATE TABLE parent (n int) PARTITION BY LIST (n); CREATE TABLE child PARTITION OF parent DEFAULT; INSERT INTO parent VALUES (1);
 CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1;

@@ -102,7 +102,8 @@ def test_roles_are_reconciled_and_rotated(tmp_path):
         apply(fleet, tmp_path, SHOP)
 
         second = url_of(fleet)
-        assert "are rotated" in fleet.cli("db", "rotate", "shop.db").stdout
+        printed = fleet.cli("db", "rotate", "shop.db").stdout
+        assert "are rotated" in printed and "authentication failed" not in printed
         assert "rotated its credentials" in [each["what"] for each in fleet.call("fleet.show", name="shop.db")["changes"]]
         written = output(fleet)
         assert "started as app_a" in written and "started as app_b" in written and "request failed" not in written

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -15,7 +15,7 @@ from loggos.base.errors import LoggosError
 from loggos.fleet.postgres.keeper import TAG
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
-from loggos.fleet.postgres.programs import find_programs, run
+from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
 from loggos.fleet.postgres.roles import reconcile
 from loggos.fleet.table_rows import RotationStage
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from loggos.fleet.managed.interface import Host
     from loggos.fleet.postgres.server import Server
     from loggos.fleet.table_rows import Task
+
+_FORMER_PASSWORD: Final = ("password authentication failed", "not authenticated")  # from PostgreSQL, and from Patroni
 
 logger = logging.getLogger("loggos.fleet")
 
@@ -36,12 +38,18 @@ async def enforce(host: Host, task: Task) -> None:
     await host.agent.runner.put_file(task.id, LOGINS_FILE, msgspec.json.encode(logins))
     if not task.is_ready and not task.is_primary:
         return
-    for statement in await asyncio.to_thread(reconcile, server, logins):
-        logger.info("reconciled a role", {"database": task.workload, "statement": statement})
+    is_changing = rotation.stage is RotationStage.RETIRING and rotation.internal == rotation.round
+    try:
+        for statement in await asyncio.to_thread(reconcile, server, logins):
+            logger.info("reconciled a role", {"database": task.workload, "statement": statement})
+        if is_changing:
+            await asyncio.to_thread(server.api, "/reload", {})  # which Patroni refuses until it has the password
+    except DatabaseError as error:
+        if is_changing and any(each in str(error) for each in _FORMER_PASSWORD):
+            raise DatabaseError("it has not changed its internal passwords yet") from None
+        raise
     if rotation.stage is RotationStage.OFFERED and task.is_primary:
         await asyncio.to_thread(_sign_in, server, logins)
-    if rotation.stage is RotationStage.RETIRING and rotation.internal == rotation.round:
-        await asyncio.to_thread(server.api, "/reload", {})  # which Patroni refuses until it has the password
 
 
 def _sign_in(server: Server, logins: Logins) -> None:
