@@ -54,13 +54,15 @@ def test_the_data_outlasts_a_torn_tail_and_returns_from_a_snapshot(tmp_path, pro
         group.start(0)
         group.put("early")
         group.snapshot(0)
-        group.put("late")
+        group.put("file:late")  # for which the check-aof of Redis 7.0 takes the file for a manifest
         for tail in b"*3\r\n$3\r\nSET\r\n$1", b"*3\r\n$3\r\nSE" + bytes(5_000):
             group.kill(0)
             with max(group.volume(0).rglob("*.incr.aof")).open("ab") as file:
                 file.write(tail)
+            (abandoned := group.volume(0) / "temp-rewriteaof-1.aof").touch()
             group.start(0)
-            assert group.keys() == {"early", "late"}
+            assert group.keys() == {"early", "file:late"}
+            assert not abandoned.exists()
         group.stop(0)
         copy = group.volume(0) / SNAPSHOT
         group.forget(0)
@@ -70,6 +72,56 @@ def test_the_data_outlasts_a_torn_tail_and_returns_from_a_snapshot(tmp_path, pro
         group.kill(0)
         group.start(0)
         assert group.keys() == {"early", "restored"}
+
+
+def _overwrite(path, offset):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(bytes(16))
+
+
+DAMAGES = (
+    lambda volume: _overwrite(max(volume.rglob("*.incr.aof")), 20),
+    lambda volume: _overwrite(max(volume.rglob("*.base.rdb")), 20),
+    lambda volume: next(volume.rglob("*.manifest")).unlink(),
+)
+
+
+def test_a_single_instance_refuses_to_start_with_a_part_of_its_data(tmp_path, program):
+    with running_group(tmp_path, program) as group:
+        group.start(0)
+        group.put("early")
+        group.snapshot(0)
+        group.put("late")
+        group.stop(0)
+        volume = group.volume(0)
+        sound = shutil.copytree(volume, tmp_path / "sound")
+        for damage in DAMAGES:
+            damage(volume)
+            files = {path: path.read_bytes() for path in volume.glob("*/*")}
+            group.start(0)
+            wait_for(lambda: group.passes(0, "primary") or ((report := group.report(0)) and report.obstacle))
+            assert "`loggos volume restore shop.redis`" in group.report(0).obstacle
+            group.stop(0)
+            assert files == {path: path.read_bytes() for path in volume.glob("*/*")}
+            shutil.copytree(sound, volume, dirs_exist_ok=True)
+        group.start(0)
+        assert group.keys() == {"early", "late"}
+
+
+@needs_redis
+def test_a_damaged_instance_yields_to_the_others_and_copies_their_data(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        group.stop(1)
+        group.kill(2)
+        group.kill(0)  # as the primary, it has the highest position
+        DAMAGES[1](group.volume(0))
+        group.start(0, 1, 2)
+        assert group.settled() != 0
+        assert group.keys() == {"a"}
+        assert group.call(0, "GET", "a") == "1"
 
 
 @needs_redis

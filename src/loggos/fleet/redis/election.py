@@ -58,6 +58,7 @@ class Report(msgspec.Struct):
     term: Term = Term()
     position: Position = EMPTY
     is_witness: bool = False  # no write since its position was acknowledged without a majority
+    is_damaged: bool = False  # Redis cannot load its volume, so it counts as absent
     is_running: bool = False
     leads: bool = False  # its Redis is the primary of `term`
     needs_majority: bool = False  # it leads, and does not write alone
@@ -77,12 +78,21 @@ class Report(msgspec.Struct):
 
 def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
     """Return why the members that have reported, this one included, may lack the newest data, or ""."""
-    absent = sorted({each.replica for each in instance.others} - {each.replica for each in reports})
-    if absent and sum(each.is_witness for each in reports) < instance.majority:
-        labels = " and ".join(f"`loggos volume rm {instance.name}/{replica} --start-empty`" for replica in absent)
-        waited = f"Replica {' or '.join(map(str, absent))} may have the newest data, so no other becomes the primary."
-        return f"{waited} If that data is gone for good, run {labels}."
-    return ""
+    name = instance.name
+    sound = [each for each in reports if not each.is_damaged]
+    absent = sorted({each.replica for each in (instance.own, *instance.others)} - {each.replica for each in sound})
+    if not absent or sum(each.is_witness for each in sound) >= instance.majority:
+        return ""
+    listed = f"replica {' and '.join(map(str, absent))}"
+    sentences = [f"Replica {' or '.join(map(str, absent))} may have the newest data, so no other becomes the primary."]
+    if damaged := sorted(each.replica for each in reports if each.is_damaged):
+        sentences = [
+            f"Redis cannot load the files of replica {' and '.join(map(str, damaged))}: `loggos fleet logs {name}` says why.",
+            *(sentences if instance.others else ()),
+            f"To return to the last backup, run `loggos volume restore {name}`.",
+        ]
+    removals = " and ".join(f"`loggos volume rm {name}/{replica} --start-empty`" for replica in absent)
+    return " ".join([*sentences, f"To delete the data of {listed} for good, run {removals}."])
 
 
 def may_claim(instance: Instance, own: Report, others: Collection[Report], waited_s: float) -> bool:
@@ -93,7 +103,8 @@ def may_claim(instance: Instance, own: Report, others: Collection[Report], waite
         return False
     # Empty replicas may not know of each other yet, so only one of them may ever begin.
     is_entitled = own.position != EMPTY or own.replica == 0
-    return is_entitled and own is max(reports, key=lambda each: (each.position, -each.replica))
+    sound = (each for each in reports if not each.is_damaged)
+    return is_entitled and own is max(sound, key=lambda each: (each.position, -each.replica))
 
 
 def claimed_term(known: Term, address: tuple[str, int], wall_ms: int) -> Term:

@@ -64,8 +64,7 @@ class Launcher:
 
     async def _step(self) -> None:
         replica = self._replica
-        if replica.server.process is not None and replica.server.process.poll() is not None:
-            raise RedisError(f"Redis has ended with the code {replica.server.process.returncode}: see the lines above")
+        await replica.check_server()
         if replica.instance.is_secured != (replica.tls is not None):
             raise RedisError("the cluster's security has changed, so this instance restarts")
         if self._switchover is not None:

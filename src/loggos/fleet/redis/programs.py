@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterable
 from pathlib import Path
@@ -13,6 +14,8 @@ from typing import Final
 from loggos.fleet.redis.connection import Connection, RedisError
 
 _FOLDERS: Final = "/usr/local/bin:/usr/bin:/opt/homebrew/bin"
+_TRIAL_SOCKET: Final = "trial.sock"
+_TRIAL_OPTIONS: Final = ("--port", "0", "--unixsocket", _TRIAL_SOCKET, "--appendonly", "yes", "--databases", "4096")
 
 
 def find_server() -> str:
@@ -29,6 +32,23 @@ def check_version(server: str) -> None:
     found = re.search(r"v=(\d+)\.(\d+)", done.stdout)
     if found and (int(found[1]), int(found[2])) < (6, 2):
         raise RedisError(f"{server} has the version {found[1]}.{found[2]}: install Redis 6.2 or later, or Valkey, on every node")
+
+
+def cannot_load(server: str, folder: Path) -> bool:
+    """Return whether a server fails on a folder's files even without its settings and ports. This blocks while it loads them.
+
+    The check-aof programs reject some sound files, and accept some that the server rejects.
+    """
+    has_begun = False
+    try:
+        with subprocess.Popen([server, *_TRIAL_OPTIONS], cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as trial:
+            for line in trial.stdout or ():
+                has_begun |= b"Server initialized" in line
+                if b"ready to accept connections" in line.lower():
+                    trial.kill()
+    finally:
+        (folder / _TRIAL_SOCKET).unlink(missing_ok=True)
+    return has_begun and trial.returncode != -signal.SIGKILL
 
 
 class Program:

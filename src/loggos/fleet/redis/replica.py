@@ -28,7 +28,7 @@ from loggos.fleet.redis.election import (
     may_claim,
 )
 from loggos.fleet.redis.instance import Instance, local_host, own_port, volume_path
-from loggos.fleet.redis.programs import Program, check_version
+from loggos.fleet.redis.programs import Program, cannot_load, check_version
 from loggos.fleet.redis.volume import Volume
 
 logger = logging.getLogger("loggos.redis")
@@ -54,7 +54,7 @@ class Replica:
         check_version(instance.program)
         self.tls = trusting(instance)
         self.host = local_host(os.environ["LOGGOS_HOST"])
-        self.volume = Volume(volume_path(), instance.program)
+        self.volume = Volume(volume_path())
         admin = Connection(self.host, own_port(), self.tls, names.ADMIN, instance.admin_password)
         self.server = Program(admin, instance.program, "redis.conf")
         sentinel = Connection(self.host, own_port(names.SENTINEL_PORT), self.tls, instance.admin_password, timeout_s=1)
@@ -118,8 +118,7 @@ class Replica:
             if self.server.process is None:
                 self.answered_s = monotonic()
                 self.report.users = tuple(self.instance.logins)
-                if self.primary:
-                    self._start(self.volume.record.term)
+                self._join()
             else:
                 await self._observe()
                 await self._accept_logins()
@@ -133,6 +132,7 @@ class Replica:
         self.volume.write()
         self.report.position = record.position
         self.report.is_witness = record.witnessed_ms >= self.instance.grown_ms
+        self.report.is_damaged = self.volume.is_damaged
         self.report.is_running = self.server.process is not None
         self.report.term = record.term
 
@@ -199,6 +199,26 @@ class Replica:
             self._watched = instance.others
 
     # --- the server -------------------------------------------------------------------------------------------------------------
+
+    def _join(self) -> None:
+        """Start Redis if there is a primary to follow. Damaged files are given up only once that has loaded its own."""
+        primary = self.primary
+        if primary and self.volume.is_damaged and primary.position.epoch == primary.term.epoch:
+            logger.warning("the damaged files are deleted, and the primary's data is copied")
+            self.volume.clear()
+        if primary and not self.volume.is_damaged:
+            self._start(self.volume.record.term)
+
+    async def check_server(self) -> None:
+        """Raise RedisError if Redis has ended, unless its files are the cause: a restart would not repair those."""
+        if self.server.process is None or (code := self.server.process.poll()) is None:
+            return
+        has_loaded = self.info.get("loading") == "0"
+        await self.stop_server()
+        if has_loaded or not await asyncio.to_thread(cannot_load, self.instance.program, volume_path()):
+            raise RedisError(f"Redis has ended with the code {code}: see the lines above")
+        logger.error("Redis cannot load its files in %s: see the lines above", volume_path())
+        self.volume.is_damaged = True
 
     def _start(self, primary: Term | None) -> None:
         self.server.start(server_lines(self.instance, primary))
