@@ -286,9 +286,20 @@ def test_after_a_restore_only_a_databases_replica_can_do_without_its_own_copy(re
     for revision in list(machine.revisions):
         machine.revisions.put(replace(revision, spec=replace(revision.spec, redis=redis)))
     stored = list(map(copy_path, machine.volumes_of("api")))[:copies]
-    restore_volumes(machine, stored.__contains__, 1)
+    restore_volumes(machine, dict.fromkeys(stored, 1).get, 1)
     fresh = [each for each in machine.volumes_of("api") if each.state is VolumeState.NEW]
     assert (len(fresh), {each.source for each in fresh} - {""}) == (started, set(stored))
+
+
+@pytest.mark.parametrize(("copied_ms", "sources"), [((1, 9, 8), [1, 0, 2]), ((None, 8, 9), [2, 1, None]), ((9, 9, 9), [0, 1, 2])])
+def test_the_replica_of_a_redis_that_starts_first_after_a_restore_gets_the_newest_copy(copied_ms, sources):
+    world, _ = running(service("api", "serve", 3, volumes=(VolumeSpec("data", is_backed_up=True),)))
+    machine = world.machine
+    for revision in list(machine.revisions):
+        machine.revisions.put(replace(revision, spec=replace(revision.spec, redis=Redis())))
+    paths = {each.replica: copy_path(each) for each in machine.volumes_of("api")}
+    restore_volumes(machine, {paths[replica]: ms for replica, ms in enumerate(copied_ms)}.get, 1)
+    assert {each.replica: each.source for each in machine.volumes_of("api")} == dict(enumerate(paths.get(n, "") for n in sources))
 
 
 def test_a_copy_is_kept_while_a_volume_may_be_restored_from_it():

@@ -14,6 +14,7 @@ from loggos.fleet.redis.connection import RedisError
 from loggos.fleet.redis.election import Report
 from loggos.fleet.redis.instance import Member
 from loggos.fleet.redis.names import SNAPSHOT
+from loggos.fleet.redis.volume import read_record
 from tests.fleet.redis.group import HOST, REDIS, SERVERS, needs_redis, running_group
 from tests.reserved_ports import free_ports
 from tests.waiting import wait_for
@@ -274,7 +275,7 @@ def test_volumes_from_before_a_time_with_one_replica_cannot_outvote_it(tmp_path)
         group.put("alone")
         group.kill(0)
         group.members |= left_over
-        group.deliver(revision_ms=2, grown_ms=2)
+        group.deliver(revision_ms=2, resized_ms=2)
         group.start(1, 2)
         wait_for(
             lambda: all((report := group.report(each)) and report.is_witness is False and report.obstacle for each in (1, 2))
@@ -282,3 +283,31 @@ def test_volumes_from_before_a_time_with_one_replica_cannot_outvote_it(tmp_path)
         group.start(0)
         group.settled()
         assert group.keys() == {"a", "alone"}
+
+
+@needs_redis
+def test_a_replica_that_missed_the_change_to_one_replica_does_not_start_alone_with_its_old_data(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        group.stop(0)
+        group.put("b")
+        group.kill(1, 2)
+        left_over = group.forget(1, 2)
+        group.deliver(revision_ms=2, resized_ms=2, dormant=(1, 2))
+        group.start(0)
+        wait_for(lambda: group.passes(0, "primary") or ((report := group.report(0)) and report.obstacle))
+        assert "`replicas = 3`" in group.report(0).obstacle
+
+        group.members |= left_over
+        group.deliver(revision_ms=3, resized_ms=3, dormant=())
+        group.start(1, 2)
+        group.settled()
+        group.deliver(revision_ms=4, resized_ms=4)
+        group.put("c")
+        wait_for(lambda: read_record(group.volume(0)).witnessed_ms == 4)
+        group.kill(0, 1, 2)
+        group.forget(1, 2)
+        group.deliver(dormant=(1, 2))
+        group.start(0)
+        assert group.keys() == {"a", "b", "c"}

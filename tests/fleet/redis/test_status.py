@@ -10,7 +10,7 @@ from loggos.fleet.applications import Deploy
 from loggos.fleet.commands import ConfirmVolumes
 from loggos.fleet.redis import status
 from loggos.fleet.redis.election import Report
-from loggos.fleet.redis.launch import members_of
+from loggos.fleet.redis.launch import dormant_of, members_of
 from loggos.operations.problems.kinds import KINDS
 from tests.fleet.machine.test_releases import Shop, shop
 from tests.fleet.redis.test_rules import spec_of
@@ -59,4 +59,16 @@ def test_a_surplus_replica_is_a_member_until_its_task_has_ended(fleet):
     first, second, _ = sorted(fleet.open_tasks_of(NAME), key=lambda each: each.number)
     fleet.workloads.put(replace(fleet.workloads[NAME], replicas=1))
     fleet.tasks.drop(second.id)
-    assert sorted(each.replica for each in members_of(fleet, NAME, first)) == [0, 2]
+    members = members_of(fleet, NAME, first)
+    assert sorted(each.replica for each in members) == [0, 2]
+    assert dormant_of(fleet, first, members) == (1,)
+
+
+@pytest.mark.parametrize(("source", "dormant"), [("copy", ()), ("", (1, 2))])
+def test_a_copy_without_a_node_is_awaited_only_by_a_replica_that_has_none(fleet, source, dormant):
+    first, *others = sorted(fleet.open_tasks_of(NAME), key=lambda each: each.number)
+    fleet.volumes.put(replace(fleet.volumes[first.volumes[0]], source=source))
+    for task in others:
+        fleet.tasks.drop(task.id)
+        fleet.refill_volume(fleet.volumes[task.volumes[0]], f"copy-{task.number}")
+    assert dormant_of(fleet, first, members_of(fleet, NAME, first)) == dormant

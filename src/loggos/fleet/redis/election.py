@@ -80,7 +80,8 @@ def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
     """Return why the members that have reported, this one included, may lack the newest data, or ""."""
     name = instance.name
     sound = [each for each in reports if not each.is_damaged]
-    absent = sorted({each.replica for each in (instance.own, *instance.others)} - {each.replica for each in sound})
+    replicas = {instance.own.replica, *(each.replica for each in instance.others), *instance.dormant}
+    absent = sorted(replicas - {each.replica for each in sound})
     if not absent or sum(each.is_witness for each in sound) >= instance.majority:
         return ""
     listed = f"replica {' and '.join(map(str, absent))}"
@@ -88,9 +89,11 @@ def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
     if damaged := sorted(each.replica for each in reports if each.is_damaged):
         sentences = [
             f"Redis cannot load the files of replica {' and '.join(map(str, damaged))}: `loggos fleet logs {name}` says why.",
-            *(sentences if instance.others else ()),
+            *(sentences if len(replicas) > 1 else ()),
             f"To return to the last backup, run `loggos volume restore {name}`.",
         ]
+    elif instance.dormant:
+        sentences.append("To use that data, run it with `replicas = 3` on three nodes, until it is ready.")
     removals = " and ".join(f"`loggos volume rm {name}/{replica} --start-empty`" for replica in absent)
     return " ".join([*sentences, f"To delete the data of {listed} for good, run {removals}."])
 

@@ -41,7 +41,8 @@ class Instance(msgspec.Struct, frozen=True):
     logins: dict[str, str]  # the application's passwords by user; there are two during a rotation
     is_secured: bool = False
     revision_ms: int = 1  # when the present revision was applied
-    grown_ms: int = 1  # when it last grew from one replica, which then wrote without the others
+    resized_ms: int = 1  # since when it is known to have its present `replicas`; before that, other majorities have written
+    dormant: tuple[int, ...] = ()  # replicas that are no members, but whose volumes may have the newest data
 
     def __repr__(self) -> str:
         return f"Instance({self.name!r}, {self.own.replica})"

@@ -68,6 +68,18 @@ def members_of(fleet: FleetTables, name: str, own: Task) -> list[Member]:
     return members
 
 
+def dormant_of(fleet: FleetTables, own: Task, members: list[Member]) -> tuple[int, ...]:
+    """Return the replicas that have left data behind and, unless this one has a copy too, those whose copies await a node."""
+    has_copy = any(fleet.volumes[each].source for each in own.volumes if each in fleet.volumes)
+    replicas = set()
+    for volume in fleet.volumes_of(own.workload):
+        is_wanted = volume.replica < fleet.workloads[own.workload].replicas
+        is_awaited = volume.state is VolumeState.NEW and bool(volume.source) and is_wanted and not has_copy
+        if volume.name == names.VOLUME and (volume.has_data or is_awaited):
+            replicas.add(volume.replica)
+    return tuple(sorted(replicas - {each.replica for each in members}))
+
+
 async def instance_of(host: Host, task: Task) -> Instance:
     """Return what an instance should know at present. Raises LaunchError."""
     credentials = await DatabaseStep(host).credentials(task.workload)
@@ -78,7 +90,7 @@ async def instance_of(host: Host, task: Task) -> Instance:
     assert spec.redis is not None
     members = members_of(fleet, spec.name, task)
     revisions = sorted(fleet.revisions_of(spec.name), key=lambda each: each.number)
-    grown_ms = [later.wall_ms for earlier, later in pairwise(revisions) if earlier.spec.count == 1 < later.spec.count]
+    resizings = [revisions[0], *(later for earlier, later in pairwise(revisions) if earlier.spec.count != later.spec.count)]
     own = next(each for each in members if each.volume in task.volumes)
     return Instance(
         name=spec.name,
@@ -92,7 +104,8 @@ async def instance_of(host: Host, task: Task) -> Instance:
         logins=dict(_login(credentials, each) for each in fleet.rotation_of(spec.name).accepted),
         is_secured=bool(host.keys()),
         revision_ms=max(each.wall_ms for each in revisions),
-        grown_ms=max([1, *grown_ms]),
+        resized_ms=max(1, resizings[-1].wall_ms),
+        dormant=dormant_of(fleet, task, members),
     )
 
 

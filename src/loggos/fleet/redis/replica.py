@@ -131,7 +131,7 @@ class Replica:
         record = self.volume.record
         self.volume.write()
         self.report.position = record.position
-        self.report.is_witness = record.witnessed_ms >= self.instance.grown_ms
+        self.report.is_witness = record.witnessed_ms >= self.instance.resized_ms
         self.report.is_damaged = self.volume.is_damaged
         self.report.is_running = self.server.process is not None
         self.report.term = record.term

@@ -47,12 +47,29 @@ def needed_copies(tables: FleetTables) -> set[str]:
     return needed
 
 
-def restore_volumes(fleet: FleetStateMachine, exists: Callable[[str], bool], wall_ms: int) -> None:
-    """In a restored state, replace each volume whose data can come back. The others are lost, and their replicas wait."""
+def _with_newest_first(tables: FleetTables, copies: dict[int, str], copied_ms: Callable[[str], int | None]) -> dict[int, str]:
+    """Give replica 0 the newest copy, if the others follow its data. It becomes the primary before their nodes have joined."""
+    given = dict(copies)
+    for row in (each for each in tables.workloads if managed_of(tables.spec_of(each)).needs_majority):
+        volumes = [each for each in tables.volumes_of(row.name) if backup_settings(tables, each)]
+        volumes.sort(key=lambda each: each.replica)
+        if ids := [each.id for each in volumes if each.replica < row.replicas and each.id in copies]:
+            newest = max(ids, key=lambda each: copied_ms(copies[each]) or 0)
+            given[newest] = copies.get(volumes[0].id, "")
+            given[volumes[0].id] = copies[newest]
+    return given
+
+
+def restore_volumes(fleet: FleetStateMachine, copied_ms: Callable[[str], int | None], wall_ms: int) -> None:
+    """In a restored state, replace each volume whose data can come back. The others are lost, and their replicas wait.
+
+    `copied_ms` returns when the copy at a path was made, or None if there is none.
+    """
     needed = needed_copies(fleet)
     fleet.lose_volumes()
     lost = [each for each in fleet.volumes if each.has_data]
-    copies = {each.id: path for each in lost if (path := copy_path(each)) in needed and exists(path)}
+    copies = {each.id: path for each in lost if (path := copy_path(each)) in needed and copied_ms(path) is not None}
+    copies = _with_newest_first(fleet, copies, copied_ms)
     copied = {each.workload for each in lost if each.id in copies}
     for volume in lost:
         if volume.id in copies:

@@ -245,11 +245,14 @@ class Restore:
             # Its lease has long passed. It keeps its epoch, so that its end also ends its login.
             fleet.tasks.put(replace(task, doubted_ms=-AMOUNT_MAX, is_orphaned=True))
             self._apply(FLEET, Lose(task=task.id, epoch=task.epoch))
-        tree = self._files.tree
-        restore_volumes(fleet, lambda path: tree.resolve(path.split("/")[1:]).node is not None, time.time_ns() // 1_000_000)
+        restore_volumes(fleet, self._modified_ms, time.time_ns() // 1_000_000)
         fleet.fail_pending_releases(self._registry.index, self._registry.stamps)
         fleet.nodes.replace_contents(fleet.nodes.empty_copy())
         fleet.marks.replace_contents(fleet.marks.empty_copy())
+
+    def _modified_ms(self, path: str) -> int | None:
+        node = self._files.tree.resolve(path.split("/")[1:]).node
+        return None if node is None else node.modified_ms
 
     def _apply(self, machine: int, command: Command) -> None:
         """Apply a command to the state machine with this id, as if it were the next entry of the log."""
