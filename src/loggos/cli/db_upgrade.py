@@ -50,7 +50,7 @@ def upgrade(
         if reverts:
             if (way_back := record.way_back) and not record.is_active:
                 until = utc_text(way_back.until_ms // 1000 * 1000)
-                loss = "It loses every commit since then. `loggos db restore` can put those into a copy."
+                loss = "It loses every commit since then. `loggos db restore` can put those that were archived into a copy."
                 confirm(f"{name} goes back to PostgreSQL {way_back.version}, as it was at {until}.", loss, yes=yes)
             record = _record(api.call("db.revert_upgrade", name=name))
         if not (options.detach or confirms):
@@ -108,6 +108,7 @@ def _summary(name: str, record: Upgrade) -> Iterator[str]:
         yield f"If its fleet file has the key `version`, write version = {record.target} before the next apply."
     if record.phase == DONE and record.is_revert:
         command = f"`loggos db restore {name} --time '{utc_text(record.saved_ms)}' --as NEW`"
-        yield f"It lacks the commits that were made under PostgreSQL {record.source}. Within `retention`, {command} has them."
+        yield f"It lacks the commits that were made under PostgreSQL {record.source}."
+        yield f"Within `retention`, {command} has those that were archived."
     if notice := record.notice(name):
         yield notice
