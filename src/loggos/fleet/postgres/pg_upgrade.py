@@ -62,7 +62,7 @@ def upgrade(old: Path, new: Path, source: Path, target: Path, settings: Mapping[
             if (script := folder / "update_extensions.sql").exists():
                 run([new / "psql", "-Xq", "--set=ON_ERROR_STOP=1", f"--file={script}"], env=variables)
             # vacuumdb would skip partitioned tables, and empty the search path on which the function of an index may rely.
-            psql = [new / "psql", "-XAtq", "--set=ON_ERROR_STOP=1"]
+            psql = (new / "psql", "-XAtq", "--set=ON_ERROR_STOP=1")
             for database in run(psql, "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn", variables).splitlines():
                 run(psql, "ANALYZE", {**variables, "PGDATABASE": database})
 
