@@ -2,6 +2,8 @@
 
 import itertools
 import os
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -88,7 +90,30 @@ def test_a_change_that_ends_costs_one_more_attempt(volume):
 
 
 def test_a_log_that_only_grows_is_copied_as_it_was(volume):
-    assert copied(volume, append) == {"live": "0000", "log": "0000", "dumps/last": "0000"}
+    assert copied(volume, append) == {"live": "0000", "log": "0000+", "dumps/last": "0000"}
+
+
+@pytest.mark.parametrize("scan", [1, 2, 3])
+def test_a_database_that_grows_is_not_taken_for_a_log(volume, scan):
+    """The commit changes the file's first pages and adds others, but leaves what was its last page as it is."""
+
+    def query(folder, sql):
+        with closing(sqlite3.connect(folder / "db", isolation_level=None)) as database:
+            return database.execute(sql).fetchall()
+
+    numbers = itertools.count(1)
+
+    def entries(top):
+        yield from (top, top / "db")
+        if next(numbers) == scan:
+            query(volume, "INSERT INTO a VALUES (zeroblob(50000))")
+
+    for table in "ab":
+        query(volume, f"CREATE TABLE {table} (data)")
+    pack(archive := volume.with_name("copy.tar.gz"), volume, entries)
+    (target := volume.with_name("target")).mkdir()
+    unpack(archive, target)
+    assert query(target, "PRAGMA integrity_check") == [("ok",)]
 
 
 @pytest.mark.parametrize("paths", [["dumps"], ["dumps/last"], ["dumps/last", "dumps"]])

@@ -3,7 +3,8 @@
     python -m loggos.fleet.volumes.archive pack|unpack ARCHIVE DIRECTORY [PATH ...]
 
 The volume's task keeps running, so a copy is complete only if it has the files as they were at one moment. No file may appear,
-vanish or change during the read. Each is read twice, because times do not show every write, such as one through mmap.
+vanish or change during the read. That moment is a scan of the sizes. Each file is read before it and after it, because times do
+not show a write through mmap, or one inside a file that also grows.
 
 A file may grow, like a log, since the copy then has its earlier state. If several grow, two equal scans must show that their
 sizes belong to one moment.
@@ -108,8 +109,8 @@ def _scan(top: Path, paths: Sequence[str], entries: Entries) -> dict[str, _State
     return states
 
 
-def _write_entry(output: IO[bytes], top: Path, name: str, state: _State) -> int:
-    """Write a file, directory or link, and return the checksum of its content. Raises _VANISHED before it writes anything."""
+def _write_entry(output: IO[bytes], top: Path, name: str, state: _State, checked_bytes: int) -> int:
+    """Write a file, directory or link, and return the checksum of its first bytes. Raises _VANISHED before it writes anything."""
     path = top / name
     status = path.lstat()
     if stat.S_IFMT(status.st_mode) != stat.S_IFMT(state.mode):
@@ -135,41 +136,50 @@ def _write_entry(output: IO[bytes], top: Path, name: str, state: _State) -> int:
             size = min(CHUNK_BYTES, entry.size - offset)
             chunk = file.read(size).ljust(size, b"\0")  # the header has promised this size
             output.write(chunk)
-            checksum = zlib.crc32(chunk, checksum)
+            checksum = zlib.crc32(chunk[: max(checked_bytes - offset, 0)], checksum)
     output.write(bytes(-entry.size % tarfile.BLOCKSIZE))
     return checksum
 
 
-def _begins_with(path: Path, size: int, expected: int) -> bool:
-    """Return whether the first `size` bytes of a file have the `expected` checksum."""
+def _checksum(path: Path, size: int) -> int:
+    """Return the checksum of a file's first `size` bytes, or -1 if it lacks those."""
     checksum = 0
     with suppress(*_VANISHED), path.open("rb") as file:
         while size and (chunk := file.read(min(CHUNK_BYTES, size))):
             checksum = zlib.crc32(chunk, checksum)
             size -= len(chunk)
-    return not size and checksum == expected
+    return -1 if size else checksum
+
+
+def _changes(top: Path, earlier: dict[str, _State], later: dict[str, _State]) -> dict[str, bool]:
+    """Return the names that differ between two scans, each with whether it has only grown at its end."""
+
+    def has_grown(name: str) -> bool:
+        is_longer = name in earlier and name in later and later[name].extends(earlier[name])
+        return is_longer and _ending(top / name, earlier[name].size) == earlier[name].ending
+
+    return {name: has_grown(name) for name in earlier.keys() | later.keys() if earlier.get(name) != later.get(name)}
 
 
 def _try_packing(archive: Path, top: Path, scan: Callable[[], dict[str, _State]]) -> list[str]:
     """Write the archive, and return the names whose changes have spoilt it. It can be unpacked in any case."""
-    before = scan()
-    was_still = scan() == before
+    first = scan()
+    expected = {name: _checksum(top / name, state.size) for name, state in first.items() if stat.S_ISREG(state.mode)}
+    moment = scan()
+    was_still = scan() == moment
     checksums: dict[str, int] = {}
     with gzip.open(archive, "wb", compresslevel=1) as output:
-        for name, state in before.items():
+        for name, state in moment.items():
             parent = os.path.dirname(name) or "."
-            if name == "." or (parent in checksums and stat.S_ISDIR(before[parent].mode)):
+            if name == "." or (parent in checksums and stat.S_ISDIR(moment[parent].mode)):
                 with suppress(*_VANISHED):
-                    checksums[name] = _write_entry(cast(IO[bytes], output), top, name, state)
+                    checksums[name] = _write_entry(cast(IO[bytes], output), top, name, state, first.get(name, state).size)
         output.write(bytes(2 * tarfile.BLOCKSIZE))
-    for name, state in before.items():
-        if name not in checksums or (stat.S_ISREG(state.mode) and not _begins_with(top / name, state.size, checksums[name])):
-            return [name]
-    after = scan()
-    changed = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
-    have_grown = all(name in before and name in after and after[name].extends(before[name]) for name in changed)
-    have_grown = have_grown and all(_ending(top / name, before[name].size) == before[name].ending for name in changed)
-    return [] if have_grown and (was_still or len(changed) <= 1) else changed
+    spoilt = [name for name in moment if checksums.get(name) != expected.get(name, 0)]
+    changes = [*_changes(top, first, moment).items(), *_changes(top, moment, scan()).items()]
+    spoilt += sorted(name for name, has_grown in changes if not has_grown)
+    changed = sorted({name for name, _ in changes})
+    return spoilt or ([] if was_still or len(changed) <= 1 else changed)
 
 
 def pack(archive: Path, top: Path, entries: Entries = _entries, paths: Sequence[str] = ()) -> None:
