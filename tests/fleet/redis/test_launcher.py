@@ -157,6 +157,27 @@ def test_a_full_memory_and_a_failing_disk_are_reported_and_a_bad_setting_ends_th
         assert group.processes[0].wait() == 1
 
 
+@needs_redis
+def test_a_cache_that_evicts_expiring_keys_has_no_limit_to_warn_of(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.deliver(settings=(("maxmemory-policy", "volatile-lru"),))
+        group.start(0)
+        assert wait_for(lambda: (report := group.report(0)) and report.used_bytes and report).limit_bytes == 0
+
+
+@needs_redis
+def test_a_standby_that_is_out_of_sync_saves_no_snapshot(tmp_path):
+    with running_group(tmp_path, REDIS) as group:
+        group.start(0, 1, 2)
+        group.put("a")
+        standby = (group.primary() + 1) % 3
+        group.snapshot(standby)
+        group.call(standby, "CONFIG", "SET", "masterauth", "wrong", login=("loggos", "root"))
+        group.call(standby, "CLIENT", "KILL", "TYPE", "master", login=("loggos", "root"))
+        with pytest.raises(subprocess.CalledProcessError):
+            group.snapshot(standby)
+
+
 def test_planned_changes_lose_no_write(tmp_path, program):
     with running_group(tmp_path, program, is_secured=True) as group:
         group.start(0)

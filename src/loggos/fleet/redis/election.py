@@ -84,18 +84,14 @@ def claim_obstacle(instance: Instance, reports: Collection[Report]) -> str:
     absent = sorted(replicas - {each.replica for each in sound})
     if not absent or sum(each.is_witness for each in sound) >= instance.majority:
         return ""
-    listed = f"replica {' and '.join(map(str, absent))}"
-    sentences = [f"Replica {' or '.join(map(str, absent))} may have the newest data, so no other becomes the primary."]
-    if damaged := sorted(each.replica for each in reports if each.is_damaged):
-        sentences = [
-            f"Redis cannot load the files of replica {' and '.join(map(str, damaged))}: `loggos fleet logs {name}` says why.",
-            *(sentences if len(replicas) > 1 else ()),
-            f"To return to the last backup, run `loggos volume restore {name}`.",
-        ]
-    elif instance.dormant:
-        sentences.append("To use that data, run it with `replicas = 3` on three nodes, until it is ready.")
+    if damaged := [each.replica for each in reports if each.is_damaged]:
+        cause = f"Redis cannot load the files of replica {min(damaged)}: `loggos fleet logs {name}` says why."
+        advice = f" To return to the last backup, run `loggos volume restore {name}`."
+    else:
+        cause = f"Replica {' or '.join(map(str, absent))} may have the newest data, so no other becomes the primary."
+        advice = " To use that data, give it `replicas = 3` and three nodes until it is ready." if instance.dormant else ""
     removals = " and ".join(f"`loggos volume rm {name}/{replica} --start-empty`" for replica in absent)
-    return " ".join([*sentences, f"To delete the data of {listed} for good, run {removals}."])
+    return f"{cause}{advice} To delete the data for good, run {removals}."
 
 
 def may_claim(instance: Instance, own: Report, others: Collection[Report], waited_s: float) -> bool:

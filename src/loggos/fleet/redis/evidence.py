@@ -72,7 +72,7 @@ async def keep_testing(replica: Replica) -> None:
 def _measure(replica: Replica) -> None:
     report, info, primary = replica.report, replica.info, replica.primary
     report.used_bytes = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
-    report.limit_bytes = 0 if info.get("maxmemory_policy", "").startswith("allkeys") else int(info.get("maxmemory", 0))
+    report.limit_bytes = int(info["maxmemory"]) if info.get("maxmemory_policy") == "noeviction" else 0
     report.connections = int(info.get("connected_clients", 0))
     report.disk_failure = " or ".join(what for name, what in _DISK_STATUSES.items() if info.get(name, "ok") != "ok")
     report.lag_bytes = max(primary.position.offset - report.position.offset, 0) if primary and report.is_standby else None

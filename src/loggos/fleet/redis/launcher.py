@@ -48,7 +48,8 @@ class Launcher:
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             tls.load_cert_chain(secret_path(names.CERTIFICATE_FILE))
         await asyncio.start_server(self._serve, os.environ["LOGGOS_HOST"], own_port(names.API_PORT), ssl=tls)
-        loops = (*map(replica.listen, range(3)), keep_testing(replica), keep_publishing(replica, publish), self._keep_syncing())
+        others = {0, 1, 2} - {replica.instance.own.replica}
+        loops = (*map(replica.listen, others), keep_testing(replica), keep_publishing(replica, publish), self._keep_syncing())
         tasks = list(map(asyncio.create_task, loops))
         try:
             while not self._is_stopping:

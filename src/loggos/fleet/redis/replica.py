@@ -141,7 +141,11 @@ class Replica:
     async def _sentinel_term(self) -> Term | None:
         with suppress(*FAILURES):
             sentinel = self.sentinel.connection
-            epoch = (await sentinel.fields("SENTINEL", "MASTER", GROUP))["config-epoch"]
+            master = await sentinel.fields("SENTINEL", "MASTER", GROUP)
+            epoch = master["config-epoch"]
+            if (int(epoch), master["ip"], int(master["port"])) == self.volume.record.term:
+                return self.volume.record.term
+            # During a fail-over, the epoch changes before that address does.
             host, port = await sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", GROUP)
             if (await sentinel.fields("SENTINEL", "MASTER", GROUP))["config-epoch"] == epoch:
                 return Term(int(epoch), host, int(port))

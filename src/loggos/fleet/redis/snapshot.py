@@ -36,6 +36,8 @@ async def take_snapshot() -> None:
     await _await_idle(redis)
     if (record := read_record(volume)) is None or record.position == EMPTY:
         raise RedisError("it has not received its data yet")
+    if (await redis.fields("INFO", "replication")).get("master_link_status", "up") != "up":
+        raise RedisError(f"it is not connected to a primary, so its data may be old: see `loggos db show {instance.name}`")
     (volume / DUMP).unlink(missing_ok=True)  # so that a failure cannot pass off an earlier one
     await redis.call("BGSAVE")
     if (await _await_idle(redis))["rdb_last_bgsave_status"] != "ok":
