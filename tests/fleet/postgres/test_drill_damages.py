@@ -286,6 +286,8 @@ def fleet(tmp_path_factory):
 @pytest.mark.parametrize("name", [*list(DAMAGES)[::2], "none"])
 def test_verify_accepts_a_stored_backup_that_the_command_fails(site, fleet, tmp_path, name):
     damage, cause = DAMAGES.get(name, (lambda _: {}, "db: passed"))
+    if name in ("missing segment", "missing history"):  # The driver sees these before the program does.
+        cause = "and {last}: the next segment or timeline history is missing"
     for key, data in (site.objects | damage(site)).items():
         if data is not None:
             (tmp_path / key).parent.mkdir(parents=True, exist_ok=True)

@@ -27,6 +27,7 @@ from loggos.operations.partial_restore.source import BackupReader
 from loggos.operations.settings import SettingsStateMachine
 
 STAMP: Final = struct.Struct(">Q")  # begins a file of the tail: the time up to which it has all commits, or 0 if unknown
+_MISSING: Final = "the next segment or timeline history is missing"
 
 
 def latest_backup(repository: Repository, progress: Progress = no_progress) -> tuple[Manifest, list[str]]:
@@ -117,7 +118,7 @@ class StoredArchive:
         path = recovery_path(usable, lambda key: histories[key] if key in histories else self._reader(self.generation)(key))
         files = [later[key] for name in path if (key := key_of(name)) in later]
         contents = in_order(self._fetch, files, self.following.__getitem__)
-        reason = next((each for each in fetched.values() if isinstance(each, str)), "the next file is missing")
+        reason = next((each for each in fetched.values() if isinstance(each, str)), _MISSING)
         waiting = []  # A history without a segment of its timeline would end a recovery at the fork.
         for name in path:
             key = key_of(name)
