@@ -43,6 +43,7 @@ JOBS = {
         "console": ("ui/",),
         "guests": ("guest/",),
         "guests-lifecycle": ("guest/test_one_machine", "guest/test_three_machines"),
+        "guests-tutorial": ("guest/test_postgres",),
         "others": ("",),
     },
 }

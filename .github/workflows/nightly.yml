@@ -35,6 +35,7 @@ jobs:
           - console
           - guests
           - guests-lifecycle
+          - guests-tutorial
           - others
           - properties
           - seeds
