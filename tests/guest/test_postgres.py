@@ -17,11 +17,12 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]
 CURL = f"curl -fsS -m 120 -b /srv/shared/jar -c /srv/shared/jar --resolve {notes.HOST}:8000:{{host}}"
 URL = f"http://{notes.HOST}:8000"
 LOGS = "/var/lib/loggos-fleet/logs/*/*"
+PRINT_LOGS = f"for log in {LOGS}; do echo $log; grep -av ' MiB$' $log | tail -n 40; done"  # without a restore's progress
 
 
 def install(boot, stack, number):
     guest = boot(number=number)
-    stack.callback(lambda: guest.is_running and guest.run(f"tail -n 25 {LOGS}", None))
+    stack.callback(lambda: guest.is_running and guest.run(PRINT_LOGS, None))
     databases.install(guest, DEBIAN_13)
     steps.install_wheel(guest)
     for folder in (notes.wheels("3.13"), programs.wheels("3.13")):

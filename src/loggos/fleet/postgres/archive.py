@@ -171,7 +171,8 @@ class Archive:
         (directory / SPOOL).mkdir()
         (directory / SPOOL / "names").write_text("\n".join(names))
         options = (f"--spool-dir={SPOOL}", f"--parallel={FETCH_AHEAD}", "--no-partial")
-        fetch = shlex.join(self._barman("wal-restore", generation, "%f", "%p", *options))
+        # It has a thread for each segment. Without cgroups that share the CPU, those would starve the machine's live databases.
+        fetch = shlex.join(["nice", "-n", "19", *self._barman("wal-restore", generation, "%f", "%p", *options)])
         keep = f"case %f in *.history|'{newest}') cp %p {SPOOL}/%f;; esac"  # these are asked for several times
         command = (
             f"grep -qxF %f {SPOOL}/names || exit 1; for attempt in $(seq {FETCH_ATTEMPTS}); do "
