@@ -36,6 +36,7 @@ JOBS = {
         "fleet-simulator": ("fleet/simulation/", "fleet/machine/"),
         "databases": ("fleet/postgres/",),
         "failovers": ("fleet/postgres/test_failovers",),
+        "recoveries": ("fleet/postgres/test_recovery", "fleet/postgres/test_drill", "fleet/postgres/test_base_backups"),
         "operations": ("operations/",),
         "backups": ("operations/backup/", "operations/migration/", "operations/erasure/"),
         "procedures": ("docs/",),

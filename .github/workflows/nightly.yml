@@ -28,6 +28,7 @@ jobs:
           - fleet-simulator
           - databases
           - failovers
+          - recoveries
           - operations
           - backups
           - procedures
