@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from loggos.fleet.api.calls import FleetRight
 from loggos.fleet.history.api import History
 from loggos.fleet.history.merge import Point, Series
-from loggos.fleet.measure.estimate_api import ROUTE, HeadroomApi, OfService
-from loggos.fleet.measure.headroom import Headroom
+from loggos.fleet.measure.estimate_api import HeadroomApi, OfService
+from loggos.fleet.measure.headroom import ROUTE, Headroom
 from loggos.fleet.measure.results import Measurement
 from loggos.fleet.workloads import Autoscale, Signal
 from loggos.node.api import ApiError, Call, Route

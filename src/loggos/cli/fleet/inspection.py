@@ -24,7 +24,7 @@ from loggos.client.admin_api import AdminError
 from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import ApplicationView, Details, Listing, LogCursor, Logs, Output, Status, TaskView
 from loggos.fleet.measure.headroom import Headroom
-from loggos.operations.capacity.usage import ask_headroom
+from loggos.operations.capacity.headroom_client import ask_headroom
 from loggos.operations.workloads.logs import last_lines, read_logs
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.history.api import History, HistoryApi, Query
 from loggos.fleet.measure.estimate import behaviour_of, headroom_of
 from loggos.fleet.measure.estimate_steps import METRICS, Step, steps_of
-from loggos.fleet.measure.headroom import Headroom
+from loggos.fleet.measure.headroom import ROUTE, Headroom
 from loggos.fleet.measure.limits import used_services
 from loggos.fleet.table_rows import Revision
 from loggos.node.api import ApiError, Arguments, Call, Route
@@ -19,7 +19,6 @@ from loggos.node.api import ApiError, Arguments, Call, Route
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
-ROUTE: Final = "service.headroom"
 RECENT_SAMPLES: Final = 1_000  # a little less than the finest resolution keeps
 WEEK_S: Final = 7 * 86_400 - 3_600  # within what is kept in steps of 5 minutes
 WEEK_STEP_S: Final = 900

@@ -17,8 +17,9 @@ from loggos.fleet.impact.inputs import ClusterState
 from loggos.fleet.measure.headroom import Headroom, rate
 from loggos.fleet.workloads import Kind, WorkloadSpec
 from loggos.operations.capacity.headroom import read_headroom
+from loggos.operations.capacity.headroom_client import RETRY_S
 from loggos.operations.capacity.sizing import PERCENTILE, Sizing
-from loggos.operations.capacity.usage import RETRY_S, read_sizing
+from loggos.operations.capacity.usage import read_sizing
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

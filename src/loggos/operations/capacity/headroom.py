@@ -9,7 +9,8 @@ from loggos.fleet.measure.estimate import headroom_of
 from loggos.fleet.measure.estimate_api import WEEK_S
 from loggos.fleet.measure.estimate_steps import METRICS, Step, steps_of
 from loggos.fleet.measure.headroom import Headroom
-from loggos.operations.capacity.usage import HOUR_S, Points, Usage, ask_headroom, replica_counts, services_of
+from loggos.operations.capacity.headroom_client import ask_headroom
+from loggos.operations.capacity.usage import HOUR_S, Points, Usage, replica_counts, services_of
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

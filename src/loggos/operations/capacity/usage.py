@@ -16,11 +16,11 @@ from loggos.fleet.history.forecasts import DAY_S, HISTORY_DAYS, PlanInputs
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.history.series import Key
 from loggos.fleet.measure.estimate_api import RECENT_SAMPLES as RECENT_SAMPLES
-from loggos.fleet.measure.estimate_api import ROUTE
 from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.operations.capacity.headroom_client import RETRY_S, ask_headroom
 from loggos.operations.capacity.sizing import Sizing, sizing_of
 from loggos.operations.capacity.sizing_history import read_history
 
@@ -32,7 +32,6 @@ NODE_METRICS: Final = ("task_cpu", "task_memory", "disk", "disk_total")
 SERVICE_METRICS: Final = ("cpu", "memory", "replicas", "requests", "in_flight")
 RECENT_METRICS: Final = (*SERVICE_METRICS, "errors", "latency_p50", "latency_p99")
 LATEST_S: Final = 300  # whose use counts like that of an hour
-RETRY_S: Final = 10.0  # long enough to find another agent
 
 Points = dict[Key, list[Point]]
 
@@ -95,16 +94,6 @@ def read_usage(api: FleetClient, *, with_services: bool = True) -> Usage:
         since_s = RECENT_SAMPLES * usage.sample_s if Key("service", name, "requests") in usage.hourly else LATEST_S
         usage.recent.update(query(scope="service", names=[name], metrics=RECENT_METRICS, since_s=since_s))
     return usage
-
-
-def ask_headroom(api: FleetClient, name: str) -> Headroom | None:
-    """Return a service's headroom, or None if the agent lacks the route or the service. Raises what `FleetClient.call` raises."""
-    try:
-        return msgspec.convert(api.call(ROUTE, retry_s=RETRY_S, name=name), Headroom)
-    except AdminError as error:
-        if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST):  # the latter: an update has removed its routes
-            raise
-        return None
 
 
 def read_sizing(api: FleetClient, spec: WorkloadSpec) -> Sizing:
