@@ -64,6 +64,25 @@ class Application(Record, frozen=True):
     resumed_by: int = 0  # the first release after a stop, until one is done or reverts. Till then, workloads may be left stopped
 
 
+class GitCommit(Record, frozen=True):
+    """The commit that was checked out when a release was applied."""
+
+    digest: str
+    subject: str
+    author: str
+    is_dirty: bool  # some of what was uploaded was not committed
+
+    @property
+    def label(self) -> str:
+        """The value of $LOGGOS_COMMIT."""
+        return self.digest + "-dirty" * self.is_dirty
+
+    @property
+    def short(self) -> str:
+        """Its name for people."""
+        return self.digest[:10] + "-dirty" * self.is_dirty
+
+
 class AppRelease(Record, frozen=True):
     """One revision of each of an application's workloads. These are kept with it, even without a row of the workload."""
 
@@ -85,6 +104,7 @@ class AppRelease(Record, frozen=True):
     failure: str = ""
     failed_workload: str = ""
     ended_wall_ms: int = 0
+    commit: GitCommit | None = None
 
 
 class Project(Record, frozen=True):
@@ -113,6 +133,7 @@ class Deploy(Command, frozen=True, tag=50):
     user: str = ""
     project: Project | None = None
     owners_term: int = 0
+    commit: GitCommit | None = None
 
 
 class RevertApplication(Command, frozen=True, tag=51):

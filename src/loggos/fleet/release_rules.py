@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.applications import INSTALLER_PREFIX, VARIABLE, Application, AppRelease, ReleaseState, is_released, prefix_of
 from loggos.fleet.managed.registry import BUILT_IN
-from loggos.fleet.table_rows import RunState
+from loggos.fleet.table_rows import RunState, Task
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
 
@@ -40,6 +40,13 @@ def needs_command(tables: FleetTables, command: WorkloadSpec) -> bool:
         proven.append(last)
     earlier = (command_of(tables, each) for each in proven if not each.is_withdrawn)
     return all(_SEEN_BY_COMMAND(each) != _SEEN_BY_COMMAND(command) for each in earlier if each)
+
+
+def commit_of_task(tables: FleetTables, task: Task, spec: WorkloadSpec) -> str:
+    """Return the git commit of a task's revision, or "". A session has that of the workload whose code it runs."""
+    workload = tables.workloads.get(spec.acts_as) if spec.session else None
+    revision = tables.revisions.get((workload.name, workload.revision) if workload else (task.workload, task.revision))
+    return revision.commit if revision and revision.spec.code == spec.code else ""
 
 
 def is_command_busy(tables: FleetTables, application: str) -> bool:

@@ -158,6 +158,7 @@ class Revision(Record, frozen=True):
     user: str = ""
     wall_ms: int = 0
     has_failed: bool = False  # its last rollout did not get ready
+    commit: str = ""  # of the release that added it, so that all of its tasks get the same
 
     def stands_for(self, other: Revision) -> bool:
         """Return whether its replicas count as those of `other`, which they do if the two differ only in their number."""

@@ -22,6 +22,7 @@ from loggos.operations.workloads.logs import last_lines
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
     from loggos.fleet.api.views import Finding, Status
+    from loggos.fleet.applications import GitCommit
 
 AnyName = Annotated[str, Argument(metavar="NAME", help="An application, service or task")]
 
@@ -101,10 +102,15 @@ def _print_releases(kept: Sequence[ReleaseView]) -> None:
     for each in kept:
         changed = ", ".join(name.partition(".")[2] for name in each.changed)
         command = "" if each.command == "none" else each.command
-        rows.append((str(each.number), each.state, text.moment(each.wall_ms), each.user, each.reason, command, changed))
-    print(*text.table(("release", "state", "began", "by", "reason", "command", "changed"), rows), sep="\n")
+        commit = _describe_commit(each.commit)
+        rows.append((str(each.number), each.state, text.moment(each.wall_ms), each.user, each.reason, command, changed, commit))
+    print(*text.table(("release", "state", "began", "by", "reason", "command", "changed", "commit"), rows), sep="\n")
     if notes := [text.wrapped(note, f"{each.number}: ") for each in kept if (note := each.failure or each.progress)]:
         print("", *notes, sep="\n")
+
+
+def _describe_commit(commit: GitCommit | None) -> str:
+    return f"{commit.short} {commit.subject} ({commit.author})" if commit else ""
 
 
 def _standing(application: ApplicationView) -> str:
@@ -130,7 +136,8 @@ def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) 
         text.print_json(msgspec.structs.asdict(details) | {"objectives": standings})
         return
     print(_headline(application) + caveat(standings), end="\n\n")
-    for label, value in (("project", application.project), ("routes", ", ".join(application.routes))):
+    commit = _describe_commit(next((each.commit for each in details.releases if each.number == application.good), None))
+    for label, value in (("project", application.project), ("commit", commit), ("routes", ", ".join(application.routes))):
         if value:
             print(text.wrapped(value, f"{label:<12}"))
     if application.workloads:

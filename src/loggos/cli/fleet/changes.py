@@ -64,18 +64,20 @@ def apply(
     Example: loggos fleet apply fleet.toml
     """
     from loggos.balance.policies import POLICIES
+    from loggos.fleet.fleet_file.commit import commit_of
     from loggos.fleet.fleet_file.identity import project_of
     from loggos.fleet.fleet_file.reader import read_fleet_file
     from loggos.operations.workloads.uploads import upload_sources
 
     read = read_fleet_file(file, POLICIES)
-    claim = {"project": project_of(read), "may_replace": replace}
+    claim: dict[str, Any] = {"project": project_of(read), "may_replace": replace}
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
         report = (lambda line: None) if options.as_json else (lambda line: print(text.fitted(line), flush=True))
         specs = upload_sources(read, api, vendor=vendor, report=report, is_dry_run=dry_run)
         if read.application:
             _warn_of_hidden_variables(api, read)
+            claim |= {"commit": commit} if (commit := commit_of(read, warn)) else {}
         submission = _submit(api, read, specs, claim, is_dry_run=dry_run)
         for warning in submission.warnings:
             warn(warning)
@@ -150,6 +152,8 @@ def _submit(
     try:
         result = call_apply(api, **arguments, **claim)
     except AdminError as error:
+        if "unknown field `commit`" in str(error):  # an agent of 0.15.0
+            return _submit(api, file, specs, {key: claim[key] for key in claim.keys() - {"commit"}}, is_dry_run=is_dry_run)
         if "unknown field `project`" not in str(error):
             raise
         result = call_apply(api, **arguments)  # An agent of 0.7.0 knows no owners.

@@ -31,6 +31,7 @@ from loggos.fleet.agent.trial import FRONT_PAGE, ServedRequests, front_page_prob
 from loggos.fleet.applications import is_release_command
 from loggos.fleet.commands import CONDITIONS_LEVEL, Adopt, Report, StopHung
 from loggos.fleet.dependencies import is_coming_up, why_unavailable
+from loggos.fleet.release_rules import commit_of_task
 from loggos.fleet.runner.interface import LastExit, Launch, RunnerStatus, RunnerUnavailableError, TaskStatus
 from loggos.fleet.start_failures import is_node_failure
 from loggos.fleet.table_rows import Cause, Exit, Task, TaskState
@@ -338,6 +339,8 @@ class Reconciler:
         workload = agent.machine.workloads.get(task.workload)
         count = workload.replicas if workload is not None and spec.kind is Kind.SERVICE else spec.count
         environment = {**self._environment, "LOGGOS_CLUSTER": ",".join(agent.client_addresses())}
+        if commit := commit_of_task(agent.machine, task, spec):
+            environment["LOGGOS_COMMIT"] = commit
         launch = first_launch(task, spec, count, environment, agent.section.proxy_port)
         began_s = agent.env.clock.monotonic()
         for step in self._steps:

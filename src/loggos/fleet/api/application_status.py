@@ -71,6 +71,7 @@ def release_view(machine: FleetStateMachine, release: AppRelease) -> ReleaseView
         restores=release.fallback or release.restores,
         commands_since=release.commands_since,
         warning=_warning(machine, release),
+        commit=release.commit,
     )
 
 

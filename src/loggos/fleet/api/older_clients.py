@@ -16,6 +16,7 @@ from loggos.fleet.workloads import Signal
 
 # By route, the key of the result that has such records.
 _RECORDS: Final = {"fleet.show": "spec", "fleet.node": "offer", "plan.inputs": "tables"}
+_LATER_ROW_FIELDS: Final = {"revisions": "commit"}  # that level 6 lacks, by the key that holds the rows
 _KNOWN_FIELDS: Final = {  # by the key that holds the record
     **LEVEL_5_FIELDS,
     "spec": LEVEL_5_FIELDS[""],
@@ -42,7 +43,8 @@ def _at_level_6(holder: str, value: Any) -> Any:
     if not isinstance(value, dict):
         return value
     if holder not in ("spec", "specs"):
-        return {field: _at_level_6(field, inner) for field, inner in value.items()}
+        later = _LATER_ROW_FIELDS.get(holder, "").split()
+        return {field: _at_level_6(field, inner) for field, inner in value.items() if field not in later}
     spec = _without_later_fields("", value)
     if (autoscale := spec.get("autoscale")) and autoscale["signal"] == Signal.OBJECTIVE:
         spec["autoscale"] = autoscale | {"signal": Signal.REQUESTS.value}  # the nearest that such a client knows

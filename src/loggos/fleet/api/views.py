@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from loggos.fleet.applications import GitCommit
 from loggos.fleet.table_rows import NodeOffer
 from loggos.fleet.workloads import WorkloadSpec
 
@@ -237,6 +238,7 @@ class ReleaseView(View, frozen=True):
     restores: int  # the release to which it reverts, by hand or after its failure, or 0
     commands_since: tuple[int, ...]  # the later releases whose commands have started; a revert to this one undoes none
     warning: str  # which release commands its revert has not undone, or ""
+    commit: GitCommit | None = None
 
     @property
     def has_ended(self) -> bool:

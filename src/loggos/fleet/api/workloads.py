@@ -27,7 +27,16 @@ from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
 from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
-from loggos.fleet.applications import APPLICATIONS_LEVEL, Deploy, Project, is_release_command, is_released, prefix_of, scope_of
+from loggos.fleet.applications import (
+    APPLICATIONS_LEVEL,
+    Deploy,
+    GitCommit,
+    Project,
+    is_release_command,
+    is_released,
+    prefix_of,
+    scope_of,
+)
 from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.levels import needed_level
@@ -40,6 +49,7 @@ from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.release_rules import left_out, needs_command, owned_names, owners_term
 from loggos.fleet.route_owners import site_owners
+from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.table_rows import Workload
 from loggos.fleet.workloads import Kind, QueueSpec, SecretRef, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
@@ -69,6 +79,7 @@ class Submit(Arguments, frozen=True):
     is_dry_run: bool = False
     project: Project | None = None  # without one, no owner is checked or changed
     may_replace: bool = False  # the workloads of another project
+    commit: GitCommit | None = None
 
 
 class ListWorkloads(Arguments, frozen=True):
@@ -195,6 +206,8 @@ class WorkloadApi:
         project, refusals = self._claim(arguments)
         user = call.principal.name
         command = Deploy((*specs, *self._missing_proxy(specs)), arguments.queues, user, project, owners_term(machine, specs))
+        if self._context.log.level >= RELEASES_LEVEL:
+            command = msgspec.structs.replace(command, commit=arguments.commit)
         if not arguments.may_replace and not refusals:
             refusals += foreign_volumes(machine, specs, user)
             refusals += renamed_volumes(machine, specs, machine.released_application(specs))
@@ -214,7 +227,7 @@ class WorkloadApi:
                 raise
             key = "" if error.workload in BUILT_IN and error.key == "secrets" else error.key  # other keys name its secrets
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
-        submission = self._outlook(stored, user)
+        submission = self._outlook(stored, user, command.commit)
         given = stored[: len(specs)]
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}
@@ -259,7 +272,7 @@ class WorkloadApi:
                 refusals.append(Refusal(workload, "", f"{what} belongs to another project, {owner.project.label}: {advice}"))
         return project, refusals
 
-    def _outlook(self, specs: list[WorkloadSpec], user: str) -> Submission:
+    def _outlook(self, specs: list[WorkloadSpec], user: str, commit: GitCommit | None) -> Submission:
         machine = self._context.machine
         applied = tuple(self._predict(spec, user) for spec in specs)
         if not (application := machine.released_application(specs)):
@@ -268,7 +281,7 @@ class WorkloadApi:
         return Submission(
             applied,
             application=application,
-            release=machine.repeated_release(application, own, user) or machine.next_release(application),
+            release=machine.repeated_release(application, own, user, commit) or machine.next_release(application),
             runs_command=any(is_release_command(spec) and needs_command(machine, spec) for spec in own),
             removed=tuple(left_out(machine, application, (spec.name for spec in own))),
         )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -14,6 +16,7 @@ from loggos.fleet.applications import (
     AppRelease,
     Deploy,
     DropApplication,
+    GitCommit,
     Owner,
     ReleaseState,
     RevertApplication,
@@ -32,6 +35,8 @@ from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of
 from loggos.fleet.workloads import WorkloadSpec
+
+_COMMIT: Final = re.compile(r"[0-9a-f]{0,64}")
 
 
 class ApplicationHandlers(SecretHandlers):
@@ -53,12 +58,13 @@ class ApplicationHandlers(SecretHandlers):
         if not name:
             return 0
         own = [spec for spec in specs if is_released(spec)]
-        if number := self.repeated_release(name, own, command.user):
+        if number := self.repeated_release(name, own, command.user, command.commit):
             return number
         if name not in self.applications:
             self.applications.put(Application(name))
-        members = self._stored_members(((spec, command.user) for spec in own), stamps)
-        return self._add_release(AppRelease(name, 0, members, "apply", command.user, is_applied=True), index, stamps)
+        members = self._stored_members(((spec, command.user) for spec in own), stamps, command.commit)
+        draft = AppRelease(name, 0, members, "apply", command.user, is_applied=True, commit=command.commit)
+        return self._add_release(draft, index, stamps)
 
     def released_application(self, specs: Sequence[WorkloadSpec]) -> str:
         """Return the application of which `specs` are a release, or "". Temporary tasks alone only run in an application.
@@ -80,6 +86,9 @@ class ApplicationHandlers(SecretHandlers):
             raise CommandRejectedError("the same workloads were applied from another folder just now: apply again")
         if len(msgspec.msgpack.encode(command.project)) > PROJECT_BYTES_MAX:
             raise CommandRejectedError(f"the identity of a project may have at most {PROJECT_BYTES_MAX} bytes")
+        digest = command.commit.digest if command.commit else ""
+        if len(msgspec.msgpack.encode(command.commit)) > PROJECT_BYTES_MAX or not _COMMIT.fullmatch(digest):
+            raise CommandRejectedError("the git commit of the release is too long, or has no valid digest")
         self._check_proxy_secrets(specs, name)
         if not name:
             return specs
@@ -105,13 +114,15 @@ class ApplicationHandlers(SecretHandlers):
                 advice = f"set it as {secret.name.replace('.', '-')}, apply [proxy] with that name, and remove {secret.name}"
                 raise RejectedKeyError((given or specs[0]).name, "", f"{what}: {advice}")
 
-    def repeated_release(self, name: str, specs: Sequence[WorkloadSpec], user: str) -> int:
+    def repeated_release(self, name: str, specs: Sequence[WorkloadSpec], user: str, commit: GitCommit | None) -> int:
         """Return the latest release if applying `specs` would only repeat it, or 0."""
         application = self.applications.get(name)
         if application is None or application.is_stopped:
             return 0
         latest = self.releases_of(application.name)[-1]
         if dict(latest.members) != {spec.name: self.reusable_revision(spec, user) for spec in specs}:
+            return 0
+        if commit not in (None, latest.commit):
             return 0
         if latest.number == application.pending:
             return latest.number if latest.is_applied else 0
@@ -132,7 +143,7 @@ class ApplicationHandlers(SecretHandlers):
                 self.releases.put(replace(later, is_withdrawn=True))
         secrets = self._restore_secrets(target)
         reason = f"revert to release {target.number}" + (f", also of {', '.join(secrets)}" if secrets else "")
-        draft = AppRelease(name, 0, target.members, reason, command.user, restores=target.number)
+        draft = AppRelease(name, 0, target.members, reason, command.user, restores=target.number, commit=target.commit)
         number = self._add_release(replace(draft, commands_since=target.commands_since), index, stamps)
         self.releases.put(self._roll(replace(self.releases[name, number], state=ReleaseState.ROLLING), index, stamps))
         return number

@@ -8,7 +8,15 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.applications import AdvanceRelease, Application, AppRelease, Members, ReleaseState, is_release_command
+from loggos.fleet.applications import (
+    AdvanceRelease,
+    Application,
+    AppRelease,
+    GitCommit,
+    Members,
+    ReleaseState,
+    is_release_command,
+)
 from loggos.fleet.bounds import RELEASES_KEPT, clipped
 from loggos.fleet.commands import Apply
 from loggos.fleet.dependencies import members_to_start, needed_by_command
@@ -64,10 +72,11 @@ class ReleaseHandlers(WorkloadHandlers):
         workload, revision = self.workloads.get(name), self.revisions[name, number]
         return number if workload is None or self.needs_revision(workload, revision.spec, revision.user) else workload.revision
 
-    def _stored_members(self, specs: Iterable[tuple[WorkloadSpec, str]], stamps: Stamps) -> Members:
+    def _stored_members(self, specs: Iterable[tuple[WorkloadSpec, str]], stamps: Stamps, commit: GitCommit | None) -> Members:
         """Return a revision for each specification and its user, and add those that are missing."""
+        label = commit.label if commit else ""
         numbers = {
-            spec.name: self.reusable_revision(spec, user) or self._add_revision(spec, user, stamps) for spec, user in specs
+            spec.name: self.reusable_revision(spec, user) or self._add_revision(spec, user, stamps, label) for spec, user in specs
         }
         return tuple(sorted(numbers.items()))
 

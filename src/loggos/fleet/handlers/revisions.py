@@ -31,10 +31,10 @@ def declared_replicas(spec: WorkloadSpec) -> int:
 class RevisionSteps(FleetTables):
     """None of these steps rejects anything, so a handler calls them after its checks."""
 
-    def _add_revision(self, spec: WorkloadSpec, user: str, stamps: Stamps) -> int:
+    def _add_revision(self, spec: WorkloadSpec, user: str, stamps: Stamps, commit: str = "") -> int:
         earlier = self.revisions_by_workload.of(spec.name)
         number = earlier[-1][1] + 1 if earlier else 1
-        self.revisions.put(Revision(spec.name, number, spec, clipped(user), stamps.wall_ms))
+        self.revisions.put(Revision(spec.name, number, spec, clipped(user), stamps.wall_ms, commit=commit))
         return number
 
     def _trim_revisions(self, name: str) -> None:

@@ -164,7 +164,8 @@ class SecretHandlers(ReleaseHandlers):
         if [spec for spec, _ in specs] == [each.spec for each in revisions] and not may_correct:
             return 0
         is_applied = base.is_applied and base.state < ReleaseState.ROLLING  # it takes the place of that apply
-        draft = AppRelease(name, 0, self._stored_members(specs, stamps), _summary(command), command.user, is_applied=is_applied)
+        members = self._stored_members(specs, stamps, base.commit)
+        draft = AppRelease(name, 0, members, _summary(command), command.user, is_applied=is_applied, commit=base.commit)
         return self._add_release(draft, index, stamps)
 
     def _reseal(self, command: Reseal, index: Index, stamps: Stamps) -> int:
