@@ -51,6 +51,15 @@ class Room:
         for queue in self._limited_queues(spec.queue):
             self._use_of_queue(queue.name).update(amounts_of(spec))
 
+    def take_up_to(self, count: int, spec: WorkloadSpec, nodes: Iterable[FleetNode]) -> int:
+        """Count as many of `count` tasks as fit these nodes, and return how many those are."""
+        taken = 0
+        for node in nodes:
+            while taken < count and not self.obstacle(spec, node):
+                self.take(spec, node, ())
+                taken += 1
+        return taken
+
     def _use_of_node(self, node: int) -> Held:
         if node not in self._nodes:
             use = self._nodes[node] = self._tables.holders_by_node.held(node).copy()
@@ -85,10 +94,5 @@ def can_restart_gang(tables: FleetTables, run: Run, avoided: Collection[int] = (
     """Return whether all tasks of a gang would fit the open nodes but `avoided`, once its present tasks had ended."""
     spec = tables.spec_of(run)
     room = Room(tables, map(tables.tasks.__getitem__, tables.tasks_by_run.of(run.id)))
-    missing = spec.count
-    for node in tables.nodes:
-        if is_open_to(node, spec) and node.node not in avoided:
-            while missing and not room.obstacle(spec, node):
-                room.take(spec, node, ())
-                missing -= 1
-    return not missing
+    nodes = (node for node in tables.nodes if is_open_to(node, spec) and node.node not in avoided)
+    return room.take_up_to(spec.count, spec, nodes) == spec.count

@@ -164,7 +164,7 @@ class Revision(Record, frozen=True):
         """Return whether its replicas count as those of `other`, which they do if the two differ only in their number."""
         if self.number == other.number:
             return True
-        rescaled = replace(self.spec, count=other.spec.count, autoscale=other.spec.autoscale)
+        rescaled = replace(self.spec, count=other.spec.count, autoscale=other.spec.autoscale, surge=other.spec.surge)
         rescaled = replace(rescaled, database_roles=other.spec.database_roles)  # which agents give to running instances
         rescaled = replace(rescaled, drill_query=other.spec.drill_query)  # which no instance uses
         return rescaled == other.spec and not self.has_failed and (not other.spec.borrows_rights or self.user == other.user)

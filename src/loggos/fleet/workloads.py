@@ -241,6 +241,7 @@ class WorkloadSpec(Record, frozen=True):
     redis: Redis | None = None
     database_roles: Pairs = ()  # that a database has besides its owner, each with its access
     used_roles: Pairs = ()  # the databases among `uses` to which it signs in as such a role, each with that role
+    surge: int = 0  # how many replicas a rollout replaces at a time; 0 is one
     drill_query: str = ""  # that the restored copy of a database must pass
 
     def has_volume(self, name: str) -> bool:

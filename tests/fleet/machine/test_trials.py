@@ -7,7 +7,7 @@ from loggos.fleet.commands import EndTrial, Report, Revert, Scale, StopHung
 from loggos.fleet.table_rows import Cause, Exit, RolloutState, TaskState
 from loggos.fleet.trials import NO_TRIAL_MS
 from loggos.fleet.workloads import Code
-from tests.fleet.machine.world import TIMING, World, service
+from tests.fleet.machine.world import OFFER, TIMING, World, service
 
 STRICT = {"timing": replace(TIMING, healthy_ms=10_000)}
 PLAIN = {"code": Code("a" * 64)}
@@ -57,6 +57,37 @@ def test_a_plain_file_tries_only_the_first_replica(fields, expected):
 @pytest.mark.parametrize("fields", [{"level": 5}, {"timing": replace(TIMING, healthy_ms=NO_TRIAL_MS)}])
 def test_updates_without_a_trial(fields):
     assert revisions(updating(**PLAIN, **fields)) == [2, 2, 2]
+
+
+def test_a_batch_is_tried_together_before_any_old_replica_ends():
+    world = updating(**STRICT, surge=2)
+    assert revisions(world) == [1, 1, 1, 2, 2]
+    assert verdict(world)
+    world.run(30)
+    assert revisions(world) == [1, 1, 2, 2]  # the next batch waits for the other verdict
+    world.ends_trials = True
+    world.run(30)
+    assert (revisions(world), world.workload().rollout) == ([2, 2, 2], RolloutState.DONE)
+
+
+def test_one_failed_trial_ends_its_whole_batch():
+    world = updating(**STRICT, surge=3)
+    assert verdict(world, "returned 5xx")
+    world.run(10)
+    assert [task.id for task in world.open()] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("spare", [0, 1, 2])
+def test_a_batch_takes_only_the_room_that_there_is(spare):
+    world = World(nodes=3 + spare)
+    fields = {**STRICT, "count": 3, "cpu": OFFER.cpu_milli, "surge": 3}
+    world.apply(service(**fields), ticks=5)
+    world.ends_trials = False
+    world.apply(service(command="serve 2", **fields), ticks=10)
+    assert [task.revision for task in world.open()] == [1] * (3 if spare else 2) + [2] * max(spare, 1)
+    world.ends_trials = True
+    world.run(60)
+    assert (revisions(world), world.workload().rollout) == ([2, 2, 2], RolloutState.DONE)
 
 
 def test_scaling_and_going_back_need_no_trial():

@@ -1,6 +1,6 @@
 """Creates and ends the replicas of a service. replicas.py has their states, and rollouts.py decides when a rollout is over.
 
-Old replicas are replaced one at a time: the successor starts first, and the old one ends once enough others count (F3, F8).
+Old replicas are replaced `surge` at a time: the successors start first, and an old one ends once enough others count (F3, F8).
 
 A node that is shutting down or in maintenance cannot wait for that. Its replicas get their successors all at once, and end
 without one if none is on its way, or at a deadline.
@@ -82,7 +82,7 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
                 step.recheck()
 
     def plan_replicas(self, step: Step, replicas: Replicas) -> None:
-        """Keep the wanted number of replicas, with one more while old ones are being replaced."""
+        """Keep the wanted number of replicas, with `surge` more while old ones are being replaced."""
         wanted = step.workload.replicas
         # Both replicas of a move are good, so `scale_down` would see a surplus, and end the successor before it is ready.
         if len(replicas.good) + len(replicas.old) > wanted and (moves := moves_among(replicas.good)):
@@ -104,14 +104,16 @@ class ServicePlanner(RolloutPlanner, NumberedPlanner):
         if missing > 0:
             self.create_replicas(step, replicas, missing)
         elif ending or not replicas.old or not replicas.is_settled:
-            # One replacement at a time. Otherwise a broken revision would start everywhere before its first verdict, and
+            # One batch at a time. Otherwise a broken revision would start everywhere before its first verdict, and
             # `make_room` would end a second replica for room that a leaving one is about to free.
             return
         elif waiting:
             self.make_room(step, replicas, replicas.old, step.open_nodes(step.spec, waiting[0].failed_on))
             self.give_up_overdue(step, replicas)
         elif len(replicas.good) < wanted:
-            self.create_replicas(step, replicas, 1)
+            # Only the first of a batch may wait for room, or have it made. The others only save time.
+            batch = min(step.spec.surge, wanted - len(replicas.good))
+            self.create_replicas(step, replicas, Room(step.machine).take_up_to(batch, step.spec, step.open_nodes(step.spec)) or 1)
 
     def plan_every_node(self, step: Step, replicas: Replicas) -> None:
         """Keep one replica on each open node, and update one node at a time. A silent node keeps its replica."""

@@ -43,7 +43,7 @@ def _object(api_version: str, kind: str, spec: WorkloadSpec, body: Manifest, nam
 
 
 def _deployment(spec: WorkloadSpec, template: Manifest) -> Manifest:
-    start_before_stop = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
+    start_before_stop = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": spec.surge or 1, "maxUnavailable": 0}}
     body: Manifest = {
         "replicas": None if spec.autoscale else spec.count,  # Each apply would otherwise undo the autoscaler's count.
         "strategy": {"type": "Recreate"} if spec.is_exclusive else start_before_stop,

@@ -27,7 +27,7 @@ from loggos.fleet.fleet_file.values import (
 from loggos.fleet.fleet_file.volumes import read_volumes, volume_words
 from loggos.fleet.managed.registry import WITH_TABLES, managed_of
 from loggos.fleet.objectives.goal import goal_of
-from loggos.fleet.spec_levels import CAPACITY_LEVEL, SPEC_LEVEL
+from loggos.fleet.spec_levels import CAPACITY_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.trials import NO_TRIAL_MS
 from loggos.fleet.workloads import READY_TCP, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
@@ -68,6 +68,14 @@ def _read_bucket_url(section: Section, spec: WorkloadSpec) -> str:
     if spec.name and "bucket_url" in section.values and not spec.bucket:
         raise section.error("bucket_url", 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
     return spec.bucket and url
+
+
+def _read_surge(section: Section, _: WorkloadSpec) -> int:
+    surge = section.get("surge", integer(1, COUNT_MAX), 1)
+    for other in "singleton", "every_node", "volumes":
+        if surge > 1 and section.values.get(other):
+            raise section.error("surge", f"a service with {other} is updated one replica at a time: remove this key")
+    return surge if surge > 1 else 0
 
 
 def _read_image_port(section: Section, _: WorkloadSpec) -> int:
@@ -210,6 +218,7 @@ SERVICE_KEYS: Final = key_table(
     Key("live", "live", read=lambda section, _: read_check(section, "live"), shown="live"),
     Key("healthy_after", "timing.healthy_ms", lambda value: max(parse_duration(value), NO_TRIAL_MS), shown="healthy after",
         export="set minReadySeconds"),
+    Key("surge", "surge", read=_read_surge, level=RELEASES_LEVEL, shown={"surge": "{} replicas at a time"}),
     Key("max_body", "body_bytes_max", values.parse_size, shown={"max body": "{:,} bytes"}, export=_IN_INGRESS),
     Key("request_timeout", "silence_ms", values.parse_timeout, shown="request timeout", export=_IN_INGRESS),
     Key("buffer_uploads", "streams_uploads", lambda value: not parse_flag(value), shown={"uploads": "not buffered"},

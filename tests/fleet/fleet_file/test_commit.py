@@ -1,0 +1,59 @@
+"""The git commit that `apply` records."""
+
+import subprocess
+
+import pytest
+
+from loggos.fleet.fleet_file.commit import commit_of
+from loggos.fleet.fleet_file.reader import read_fleet_file
+
+FILE = '[application]\nname = "shop"\n[service.web]\ncommand = "serve"\n'
+
+
+def git(folder, *words):
+    identity = ["-c", "user.name=Zoë", "-c", "user.email=zoe@example.org", "-c", "commit.gpgsign=false"]
+    return subprocess.run(["git", *identity, *words], cwd=folder, check=True, text=True, capture_output=True).stdout.strip()
+
+
+def read(folder):
+    warnings = []
+    return commit_of(read_fleet_file(folder), warnings.append), warnings
+
+
+@pytest.fixture
+def project(tmp_path):
+    folder = tmp_path / "shop [1]"
+    folder.mkdir()
+    (folder / "fleet.toml").write_text(FILE)
+    (folder / "app.py").write_text("1")
+    (tmp_path / "other.txt").write_text("1")
+    git(tmp_path, "init")
+    git(tmp_path, "add", ".")
+    return folder
+
+
+def test_only_what_is_deployed_makes_a_commit_dirty(project):
+    git(project, "commit", "-m", "Sell \x1b[31mmore\n\nThe body.")
+    for name in "../other.txt", "../untracked.txt", "ci.profile", ".env", "loggos.lock":
+        (project / name).write_text("2")
+    commit, warnings = read(project)
+    assert (commit.label, commit.subject, commit.author) == (git(project, "rev-parse", "HEAD"), "Sell  [31mmore", "Zoë")
+    assert not warnings
+    (project / "añadido.py").write_text("1")
+    assert read(project)[0].label == f"{commit.digest}-dirty"
+    (project / "añadido.py").unlink()
+    (project / "fleet.toml").write_text(f"{FILE}replicas = 2\n")
+    assert read(project)[0].is_dirty
+
+
+def test_a_folder_that_git_does_not_track_has_no_commit(project):
+    git(project, "commit", "-m", "First")
+    other = project.with_name("untracked")
+    other.mkdir()
+    (other / "fleet.toml").write_text(FILE)
+    assert read(other) == (None, [])
+
+
+def test_a_repository_that_cannot_be_read_is_named(project):
+    commit, (warning,) = read(project)
+    assert commit is None and "names no commit" in warning and "does not have any commits" in warning
