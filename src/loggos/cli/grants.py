@@ -26,8 +26,8 @@ Operations = Annotated[
     Option(
         "--op",
         metavar="NAME",
-        help="read, write, create, delete, alter, describe, or another of Kafka's. For fleet: view, logs, submit, exec, "
-        "superuser [default: all but exec and superuser]",
+        help="read, write, create, delete, alter, describe, or another of Kafka's. For fleet: view, logs, deploy, submit, "
+        "exec, superuser [default: all but exec and superuser]",
     ),
 ]
 Exact = Annotated[bool, Option("--exact", help="Match only this name, not those that begin with it")]
@@ -48,14 +48,17 @@ def grant(
 
     `streams` stands for the topics, consumer groups and transactional ids with the prefix. The grant also applies to clients
     that are connected. `fleet` stands for the services, tasks, queues and secrets with the prefix. A user who may submit
-    them can run any code on the nodes. `tables` takes the whole name of a table, or no name for all tables. `backup` allows
-    taking backups, which hold all data. `application` takes an application's name, and is `fleet` with the prefix "NAME.".
+    or deploy them can run any code on the nodes. `tables` takes the whole name of a table, or no name for all tables. `backup`
+    allows taking backups, which hold all data. `application` takes an application's name, and is `fleet` with the prefix "NAME.".
+    --op deploy allows releases and reverts, but no removal of an application, a volume, an archive or a secret.
 
     Example: loggos grant alice streams orders
 
     Example: loggos grant role:analysts files /data --op read
 
     Example: loggos grant alice fleet shop- --op logs,submit
+
+    Example: loggos grant ci application shop --op deploy
     """
     grants = make_grants(who, service, prefix, operations or (), is_exact=exact, is_deny=deny)
     api = admin.secured_client()

@@ -49,6 +49,7 @@ _SHORTHANDS: Final[dict[str, dict[ResourceType, tuple[Operation, ...]]]] = {
     "exec": {ResourceType.FLEET: (Operation.EXEC,)},
     "superuser": {ResourceType.FLEET: (Operation.SUPERUSER,)},
     "logs": {ResourceType.FLEET: _READ},
+    "deploy": {ResourceType.FLEET: (Operation.DEPLOY,)},
     "submit": {ResourceType.FLEET: (Operation.WRITE,)},
 }
 

@@ -18,6 +18,7 @@ WILDCARD: Final = "*"  # as a literal resource name, a user name or a host, it m
 BACKUP_GRANT_LEVEL: Final = 6  # the feature level from which a grant may have the type BACKUP
 EXEC_GRANT_LEVEL: Final = 6  # the same for the operation EXEC
 SUPERUSER_GRANT_LEVEL: Final = 7
+DEPLOY_GRANT_LEVEL: Final = 7
 CLUSTER_NAME: Final = "kafka-cluster"  # the only resource of the type CLUSTER
 
 
@@ -55,12 +56,14 @@ class Operation(IntEnum):
     TWO_PHASE_COMMIT = 15
     EXEC = 100  # not Kafka's: `loggos fleet exec`. Allowing ALL does not include it, as that grant is older
     SUPERUSER = 101  # not Kafka's, and not included in ALL either: `loggos db psql --admin`
+    DEPLOY = 102  # not Kafka's: the part of WRITE on FLEET that releases and reverts, but deletes nothing
 
 
 EXPLICIT_OPERATIONS: Final = (Operation.EXEC, Operation.SUPERUSER)  # only a grant that names one allows it
 PATH_TYPES: Final = (ResourceType.ZNODE, ResourceType.FILE)
 _IMPLIED_BY: Final = {
-    Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.EXEC),
+    Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.EXEC, Operation.DEPLOY),
+    Operation.READ: (Operation.DEPLOY,),  # `apply` shows the output of builds, release commands and failed replicas
     Operation.DESCRIBE_CONFIGS: (Operation.ALTER_CONFIGS,),
 }
 
@@ -99,11 +102,11 @@ class Grant(Record, frozen=True, order=True):
         """Return whether this ACL entry covers `operation`.
 
         As in Kafka, an entry that allows an operation also covers those that it implies, as READ implies DESCRIBE. One that
-        denies does not.
+        denies does not. DEPLOY is a part of WRITE, so denying WRITE denies it too.
         """
         if operation in EXPLICIT_OPERATIONS and self.operation is Operation.ALL:
             return self.is_deny
-        if self.operation in (operation, Operation.ALL):
+        if self.operation in (operation, Operation.ALL) or (self.operation, operation) == (Operation.WRITE, Operation.DEPLOY):
             return True
         return not self.is_deny and self.operation in _IMPLIED_BY.get(operation, ())
 

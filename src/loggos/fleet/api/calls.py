@@ -27,11 +27,12 @@ WaitMs = Annotated[int, msgspec.Meta(ge=0, le=WAIT_MS_MAX)]
 
 
 class FleetRight(Enum):
-    """What a route needs. On a cluster without users, LOGS, SUBMIT and EXEC need the node's token (safety rule F11)."""
+    """What a route needs. On a cluster without users, all but USER and VIEW need the node's token (safety rule F11)."""
 
     USER = "any user"  # to find a service's replicas
     VIEW = "a user who may describe the fleet"
     LOGS = "a user who may read the fleet's logs"
+    DEPLOY = "a user who may deploy to the fleet"  # changes what runs, but deletes nothing
     SUBMIT = "a user who may submit to the fleet"
     EXEC = "a user who may run commands in the fleet's workloads"
     SUPERUSER = "a user who may be a database's superuser"  # no route has it; handlers require it in addition
@@ -42,13 +43,16 @@ Routes = dict[str, FleetRoute]  # by name; each component of an agent that serve
 OPERATIONS: Final = {
     FleetRight.VIEW: Operation.DESCRIBE,
     FleetRight.LOGS: Operation.READ,
+    FleetRight.DEPLOY: Operation.DEPLOY,
     FleetRight.SUBMIT: Operation.WRITE,
     FleetRight.EXEC: Operation.EXEC,
     FleetRight.SUPERUSER: Operation.SUPERUSER,
 }
+CHANGING: Final = (FleetRight.DEPLOY, FleetRight.SUBMIT)  # the rights of the routes that propose commands
 _VERBS: Final = {
     FleetRight.VIEW: "view",
     FleetRight.LOGS: "read the logs of",
+    FleetRight.DEPLOY: "deploy",
     FleetRight.SUBMIT: "submit or change",
     FleetRight.EXEC: "run commands in",
     FleetRight.SUPERUSER: "be the superuser of",
@@ -64,15 +68,21 @@ def allows(principal: Principal, right: FleetRight, name: str | None = None) -> 
     return any(principal.allows(OPERATIONS[right], ResourceType.FLEET, each) for each in names)
 
 
-def require(access: AccessControl, call: Call, right: FleetRight, name: str | None = None) -> None:
-    """Raise ApiError, and write to the audit log, unless the caller has a right on the name, or without a name on any."""
+def require(access: AccessControl, call: Call, right: FleetRight, name: str | None = None, *, action: str = "") -> None:
+    """Raise ApiError, and write to the audit log, unless the caller has a right on the name, or without a name on any.
+
+    `action` is what the caller has tried, in words that can follow "may not".
+    """
     if allows(call.principal, right, name):
         return
     user, operation = call.principal.name, right.name.lower()
     access.record_denial(call.principal, f"{operation} fleet", name or "*", call.client)
     what = name[:_QUOTED_CHARS_MAX] if name else "anything in the fleet"
     grant = f"loggos grant {user} fleet {what if name else 'PREFIX'} --op {operation}"
-    raise ApiError(f"user {user} may not {_VERBS[right]} {what}: ask an administrator for `{grant}`", 403)
+    refused = f"{action}, which needs the right {operation}" if action else f"{_VERBS[right]} {what}"
+    if not action and right is FleetRight.SUBMIT and allows(call.principal, FleetRight.DEPLOY, name):
+        refused = "do this with the right deploy, for it needs the right submit"
+    raise ApiError(f"user {user} may not {refused}: ask an administrator for `{grant}`", 403)
 
 
 async def commit(context: Agent, command: Command) -> int:

@@ -17,7 +17,7 @@ from loggos.base.addresses import join_address
 from loggos.base.errors import InputError, NotReadyError, OverloadedError
 from loggos.base.polling import poll_until
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import FleetRight, Routes, require
+from loggos.fleet.api.calls import CHANGING, FleetRight, Routes, require
 from loggos.fleet.api.older_clients import for_older_client
 from loggos.fleet.commands import AGENT
 from loggos.fleet.config import API
@@ -50,7 +50,7 @@ PROTOCOL: Final = API  # in an agent's registration, in the response to `conf`, 
 CONNECTIONS_MAX: Final = 128  # between calls; beyond it the oldest is closed
 CALLS_MAX: Final = 512  # at a time, most of which are long polls; with the above, within the usual 1,024 descriptors
 # The calls that are reserved for higher rights, so that long polls cannot lock out a user who could stop their senders.
-_CALLS_SPARED: Final = {FleetRight.USER: 96, FleetRight.VIEW: 32, FleetRight.LOGS: 32, FleetRight.EXEC: 16, FleetRight.SUBMIT: 0}
+_CALLS_SPARED: Final = {FleetRight.USER: 96, FleetRight.VIEW: 32, FleetRight.LOGS: 32, FleetRight.EXEC: 16}
 CATCH_UP_TIMEOUT_S: Final = 3.0  # with the delay of a failed sign-in, this still fits into the connection's deadline
 FINISH_S: Final = 5.0  # for the changes in flight when the node stops
 _LOOPBACK: Final = "127.0.0.1"
@@ -117,17 +117,17 @@ class FleetApiServer:
         arguments = decode_arguments(request, route.arguments)
         subject = getattr(arguments, "name", None) or None
         require(self._access, call, route.right, subject)
-        if self._calls >= CALLS_MAX - _CALLS_SPARED[route.right] and name != "hello":  # which precedes a client's other calls
+        if self._calls >= CALLS_MAX - _CALLS_SPARED.get(route.right, 0) and name != "hello":  # which precedes a client's other calls
             raise OverloadedError(f"this agent already serves {self._calls} calls: try again, or use another node")
         admitted()
         self._calls += 1
-        self._changes += route.right is FleetRight.SUBMIT
+        self._changes += route.right in CHANGING
         try:
             result = await route.handler(call, arguments)
         finally:
             self._calls -= 1
-            self._changes -= route.right is FleetRight.SUBMIT
-        if route.right is not FleetRight.SUBMIT:  # A long poll must not outlast its caller's rights.
+            self._changes -= route.right in CHANGING
+        if route.right not in CHANGING:  # A long poll must not outlast its caller's rights.
             principal = await self._identify(request._replace(is_known=True), route.right)
             require(self._access, Call(principal, call.client), route.right, subject)
         return for_older_client(name, result, request.accept)
@@ -141,9 +141,9 @@ class FleetApiServer:
             await asyncio.wait([barrier], timeout=CATCH_UP_TIMEOUT_S)
             if barrier.done() and barrier.result():
                 return True
-        if log.leader and (right in (FleetRight.SUBMIT, FleetRight.EXEC) or self._access.is_enabled):
+        if log.leader and (right in (*CHANGING, FleetRight.EXEC) or self._access.is_enabled):
             raise NotReadyError("this node has not caught up with the leader: try again, or use another node")
-        if right is FleetRight.SUBMIT:
+        if right in CHANGING:
             raise NotReadyError("the cluster has no leader: start a majority of its nodes")
         return False
 
@@ -154,7 +154,7 @@ class FleetApiServer:
             has_token = bool(self._token) and hmac.compare_digest(request.authorization.encode(), self._token.encode())
             login = access.users.task_logins.find(hash_secret(request.authorization.removeprefix("Bearer ").encode()))
             is_submitting_task = login is not None and login.may_submit and right is not FleetRight.EXEC
-            if right in (FleetRight.LOGS, FleetRight.SUBMIT, FleetRight.EXEC) and not (has_token or is_submitting_task):
+            if right not in (FleetRight.USER, FleetRight.VIEW) and not (has_token or is_submitting_task):
                 access.record_denial(access.anonymous, f"{right.name.lower()} fleet", request.path, request.client)
                 path = self._directory / TOKEN_FILE
                 raise ApiError(f"on a cluster without users this needs the token in {path}: run it as the node's user", 403)
