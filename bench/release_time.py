@@ -1,0 +1,177 @@
+"""Measures how long a one-line change of the Django example takes to go live on three nodes, and what they use when idle.
+
+This checkout and the last release take turns, and both deploy that release's example. It needs a package index, PostgreSQL,
+Redis and the git history.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+import httpx
+import psutil
+
+from loggos.bench import report, workspace
+from loggos.bench.against_releases import LAST_RELEASE, ROOT, unpack
+
+HOLDER: Final = """
+import json, sys
+from loggos.testing import start_cluster
+with start_cluster(3, secure=True, fleet=True) as cluster:
+    print(json.dumps([cluster.hosts, cluster.profile, cluster.nodes]), flush=True)
+    sys.stdin.read()
+"""
+PHASES: Final = ("upload", "build", "release command", "start of a replica", "trials and replacement", "total")
+THIS: Final = "this checkout"
+SURGE: Final = "with `surge = 2`"
+SETTLE_S: Final = 20
+IDLE_RISE_MAX: Final = 1.1
+
+Samples = dict[tuple[str, str], list[float]]  # by row and column
+
+
+class Site:
+    """The example on a cluster that runs the code in `source`."""
+
+    def __init__(self, folder: Path, environment: dict[str, str], holder: subprocess.Popen[str]) -> None:
+        hosts, profile, self._nodes = json.loads(holder.stdout.readline() if holder.stdout else "")
+        self._folder = folder
+        self._holder = psutil.Process(holder.pid)
+        self._environment = environment | {"LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": profile}
+
+    def loggos(self, *words: str) -> Any:
+        """Run a command in the example's folder, and return its JSON."""
+        command = [sys.executable, "-m", "loggos", *words, "--json"]
+        return json.loads(subprocess.check_output(command, cwd=self._folder, env=self._environment))
+
+    def replace(self, name: str, old: str, new: str) -> None:
+        """Edit one of the example's files."""
+        path = self._folder / name
+        path.write_text(path.read_text().replace(old, new, 1))
+
+    def deploy(self) -> None:
+        """Make the first release."""
+        self.replace("fleet.toml", "http://localhost:8000", self._nodes[0]["proxy"])
+        for name in "SECRET_KEY", "REDIS_PASSWORD":
+            self.loggos("secret", "set", name, "--generate", "--app", "notes")
+        self.loggos("fleet", "apply")
+
+    def release(self) -> dict[str, float]:
+        """Change one line, and return the seconds of each phase until both replicas serve it."""
+        mark = f"change-{time.time_ns()}"
+        self.replace("notes/templates/base.html", "<h1>", f"<h1>{mark} ")
+        began_ms = time.time() * 1000
+        outcome = self.loggos("fleet", "apply")["outcome"]
+        urls = [f"{node['proxy']}/login" for node in self._nodes]
+        pages = [httpx.get(url, headers={"Host": "notes.localhost"}, trust_env=False) for url in urls]
+        if not all(mark in page.text for page in pages):
+            raise RuntimeError("a release was done, but its change is not served")
+        (command,) = (each for each in self.loggos("fleet", "show", "notes.release")["tasks"] if each["run"] == outcome["run"])
+        web = self.loggos("fleet", "show", "notes.web")["tasks"]
+        first = next(each for each in web if each["revision"] == outcome["revisions"]["notes.web"])
+        times = [began_ms, outcome["wall_ms"], command["started_wall_ms"], first["created_wall_ms"], first["started_wall_ms"]]
+        spans = [*zip(times, [*times[1:], outcome["ended_wall_ms"]], strict=True), (began_ms, outcome["ended_wall_ms"])]
+        return {phase: (end - start) / 1000 for phase, (start, end) in zip(PHASES, spans, strict=True)}
+
+    def idle_use(self, seconds: float) -> dict[str, float]:
+        """Return what all processes of the cluster use, including its tasks."""
+        time.sleep(SETTLE_S)
+        before = self._use()
+        time.sleep(seconds)
+        after = self._use()
+        cpu_s = sum(used - before.get(pid, (0, 0))[0] for pid, (used, _) in after.items())
+        return {"CPU, % of a core": 100 * cpu_s / seconds, "memory, MiB": sum(pss for _, pss in after.values()) / 2**20}
+
+    def _use(self) -> dict[int, tuple[float, int]]:
+        home = str(Path(self._nodes[0]["data"]).parent)  # A runner leaves its parent, and names its directory.
+        roots = [each for each in psutil.process_iter(["cmdline"]) if home in " ".join(each.info["cmdline"] or ())]
+        use = {}
+        for process in {each for root in (self._holder, *roots) for each in (root, *root.children(recursive=True))}:
+            with suppress(psutil.Error):
+                use[process.pid] = sum(process.cpu_times()[:4]), process.memory_full_info().pss
+        return use
+
+
+@contextmanager
+def running_site(source: Path, directory: Path) -> Iterator[Site]:
+    """Start three nodes, beside a copy of the released example."""
+    directory.mkdir()
+    archive = subprocess.check_output(["git", "archive", f"{LAST_RELEASE}:examples/notes"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("LOGGOS_")}
+    environment["PYTHONPATH"] = str(source)
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", HOLDER], env=environment, **pipes) as holder:
+        yield Site(directory, environment, holder)
+
+
+def measure(site: Site, column: str, given: argparse.Namespace, times: Samples, idle: Samples) -> None:
+    """Add the samples of one cluster. Its first change is not counted, because it may bring the packages to a further node."""
+    for what, value in site.idle_use(given.seconds).items():
+        idle[f"without workloads: {what}", column].append(value)
+    site.deploy()
+    site.release()
+    for variant in (column, SURGE) if column == THIS else (column,):
+        if variant == SURGE:
+            site.replace("fleet.toml", "replicas = 2\n", "replicas = 2\nsurge = 2\n")
+        for _ in range(given.repeats):
+            for phase, seconds in site.release().items():
+                times[phase, variant].append(seconds)
+    for what, value in site.idle_use(given.seconds).items():
+        idle[f"with the example: {what}", column].append(value)
+
+
+def _table(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Table:
+    def cell(values: list[float]) -> str:
+        return f"{median(values):.1f}" + (f" ({min(values):.1f} to {max(values):.1f})" if len(values) > 1 else "")
+
+    names = dict.fromkeys(row for row, _ in samples)
+    return report.Table(title, ("", *columns), [(row, *(cell(samples[row, each]) for each in columns)) for row in names])
+
+
+def main() -> int:
+    """Run the rounds."""
+    parser = argparse.ArgumentParser(prog="python -m bench.release_time", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=2, help="clusters of each side")
+    parser.add_argument("--repeats", type=int, default=2, help="releases on each cluster")
+    parser.add_argument("--seconds", type=float, default=30, help="for which an idle cluster is watched")
+    parser.add_argument("--data", type=Path, help="where the sources are unpacked")
+    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
+    given = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
+    result = report.Report("From `apply` until a change is live: three secured nodes, two replicas")
+    times: Samples = defaultdict(list)
+    idle: Samples = defaultdict(list)
+    with workspace.directory(given.data, result) as home:
+        sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}
+        for number in range(given.rounds):
+            for column in list(sources)[:: -1 if number % 2 else 1]:
+                with running_site(sources[column], home / f"{sources[column].parent.name}-{number}") as site:
+                    measure(site, column, given, times, idle)
+    ratios = [median(times["total", each]) / median(times["total", LAST_RELEASE]) for each in (THIS, SURGE)]
+    result.facts["method"] = "the phases are read from the cluster's rows; each replica's trial lasts 10 s on both sides"
+    result.facts["ratio"] = "{:.2f} of the release's time, and {:.2f} with `surge = 2`; floor 1, goal 0.5".format(*ratios)
+    result.tables.append(_table("Seconds of each phase", times, (LAST_RELEASE, THIS, SURGE)))
+    result.tables.append(_table("An idle cluster, all processes", idle, (LAST_RELEASE, THIS)))
+    if ratios[0] > 1:
+        result.problems.append(f"a release takes longer than with {LAST_RELEASE}")
+    for row in dict.fromkeys(row for row, _ in idle):
+        if median(idle[row, THIS]) > IDLE_RISE_MAX * median(idle[row, LAST_RELEASE]):
+            result.problems.append(f"{row} has risen by more than {IDLE_RISE_MAX - 1:.0%}")
+    return report.conclude(result, given.record, parser.prog)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
