@@ -26,14 +26,15 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import applications, commands
 from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_MS_MAX
 from loggos.fleet.controller import commands as decisions
-from loggos.fleet.handlers.applications import ApplicationHandlers
+from loggos.fleet.handlers.destructions import DestructionHandlers
 from loggos.fleet.handlers.measurements import MeasurementHandlers
 from loggos.fleet.handlers.rotations import RotationHandlers
 from loggos.fleet.handlers.tasks import TaskHandlers
+from loggos.fleet.removal.commands import DestroyApplication, ReportDestruction
 from loggos.fleet.table_rows import FleetNode, NodeMark, TaskState
 
 
-class FleetStateMachine(ApplicationHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers):
+class FleetStateMachine(DestructionHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers):
     """The replicated state of the fleet."""
 
     ID = commands.FLEET
@@ -93,6 +94,8 @@ class FleetStateMachine(ApplicationHandlers, MeasurementHandlers, RotationHandle
                 applications.ChangeSecrets: self._change_secrets,
                 applications.AdvanceRelease: self._advance_release,
                 applications.DropApplication: self._drop_application,
+                DestroyApplication: self._destroy_application,
+                ReportDestruction: self._report_destruction,
             }
         )
 

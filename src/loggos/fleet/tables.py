@@ -20,6 +20,7 @@ from loggos.fleet.bounds import CHANGES_KEPT, LIST_ITEMS_MAX, clipped
 from loggos.fleet.commands import CONDITIONS_LEVEL
 from loggos.fleet.holdings import Holdings
 from loggos.fleet.measure.results import Measurement, Measuring
+from loggos.fleet.removal.commands import Destruction
 from loggos.fleet.table_rows import (
     Change,
     FleetNode,
@@ -62,6 +63,7 @@ class FleetTables(TableStateMachine):
         self.measurements: Table[str, Measurement] = Table(Measurement, lambda row: row.service)
         self.measuring: Table[str, Measuring] = Table(Measuring, lambda row: row.service)
         self.rotations: Table[str, Rotation] = Table(Rotation, lambda row: row.name)
+        self.destructions: Table[str, Destruction] = Table(Destruction, lambda row: row.name)
 
         self.tasks_by_workload = self.tasks.group(lambda task: task.workload)
         self.tasks_by_state = self.tasks.group(lambda task: task.state)
@@ -85,7 +87,7 @@ class FleetTables(TableStateMachine):
 
         public = (self.nodes, self.workloads, self.revisions, self.runs, self.tasks, self.queues, self.secrets, self.changes)
         of_applications = (self.applications, self.releases, self.owners)
-        later = (self.volumes, self.measurements, self.measuring, self.rotations)
+        later = (self.volumes, self.measurements, self.measuring, self.rotations, self.destructions)
         super().__init__((*public, self.marks, self.last_ids, self.rehearsals, *of_applications, *later), handlers)
 
     # --- reading -------------------------------------------------------------------------------------------------------------
