@@ -25,7 +25,7 @@ ROUTE_CALLERS = {
     "monitor": "members/list members/progress members/maintenance members/holdings",
     "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list
         members/drain members/cancel-drain members/remove members/token members/revoke-tokens erase/key erase/find erase/file
-        members/maintain members/prefer members/restart problems/report restore/check restore/publish-topic
+        erase/logs members/maintain members/prefer members/restart problems/report restore/check restore/publish-topic
         settings/list settings/put settings/remove backup/keys
         backup/list backup/node backup/begin backup/renew backup/end backup/state backup/data backup/destinations backup/report
         backup/prepare backup/drilled backup/begin-interim backup/survey backup/losses

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.security.grants import WILDCARD, Grant, Operation, Principal, ResourceType
+from loggos.security.log_topics import LOG_TOPIC_PREFIX, may_use_logs
 
 SCANNED_GRANTS_MAX: Final = 8  # up to this many grants, reading all is faster than an index
 
@@ -21,6 +22,8 @@ class IndexedRights:
 
     def allows(self, operation: Operation, resource: ResourceType, name: str) -> bool:
         """Return whether some grant allows the operation on the named resource, and none denies it."""
+        if LOG_TOPIC_PREFIX in name and name.startswith(LOG_TOPIC_PREFIX):  # the first test costs no call
+            return may_use_logs(self.principal, operation, resource, name)
         if not self._by_name or self.principal.is_unrestricted:
             return self.principal.allows(operation, resource, name)
         names = [name, WILDCARD, *[name[:length] for length in self._prefix_lengths if length < len(name)]]

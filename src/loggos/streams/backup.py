@@ -103,6 +103,7 @@ class PartitionSource:
         """Return the offset range that a backup must copy of each partition that this broker leads.
 
         A partition is left out if this broker has been elected, but its replica has not started that leader epoch yet.
+        Backups hold no logs of applications.
         """
         broker = self._broker
         cuts = LeaderCuts()
@@ -110,6 +111,8 @@ class PartitionSource:
             row = broker.topics.partitions[key]
             replica = broker.partitions.get(key)
             if replica is None or replica.leader_state is None or replica.leader_state.epoch != row.leader_epoch:
+                continue
+            if broker.topics.topics[row.topic].holds_logs:
                 continue
             log = replica.log
             start = min(max(log.start, row.start), log.end)

@@ -34,6 +34,12 @@ class FileErasure(FilePath, frozen=True):
     snapshots_checked: bool = False
 
 
+class ApplicationName(Arguments, frozen=True):
+    """The arguments of the admin API call that erases the topic of an application's logs."""
+
+    name: str
+
+
 async def erase_key(call: AdminCall, arguments: TopicKey) -> Erasure:
     """Erase a key's values and headers from a compacted topic. The audit lines name the topic, but not the key."""
     topic = arguments.topic
@@ -57,8 +63,17 @@ async def erase_file(call: AdminCall, arguments: FileErasure) -> Erasure:
     return erasure
 
 
+async def erase_logs(call: AdminCall, arguments: ApplicationName) -> Erasure:
+    """Erase the topic of an application's logs. The nodes' own files must be erased first, or they are shipped again."""
+    name = arguments.name
+    erasure = await call.node.erasure.erase_logs(name, lambda: call.audit("begin erasing logs", application=name))
+    call.audit("end erasing logs", application=name, is_complete=erasure.is_complete)
+    return erasure
+
+
 ROUTES: Final = {
     "erase/key": Route(Right.ADMIN, TopicKey, erase_key),
     "erase/find": Route(Right.ADMIN, FilePath, find_in_trash),
     "erase/file": Route(Right.ADMIN, FileErasure, erase_file),
+    "erase/logs": Route(Right.ADMIN, ApplicationName, erase_logs),
 }

@@ -205,7 +205,9 @@ class BackupsNodeService(NodeService, BaseLogListener):
         registry = self._replica.registry
         streams = cast(StreamsMachine, registry.machines.get(STREAMS) or StreamsMachine())
         topics = streams.topics
-        offline = (f"{topics.topics[row.topic].name}-{row.number}" for row in topics.partitions if not topics.has_leader(row))
+        logs = {topic.id: topic.partitions for topic in topics.topics if topic.holds_logs}  # which no backup holds
+        saved = (row for row in topics.partitions if row.topic not in logs)
+        offline = (f"{topics.topics[row.topic].name}-{row.number}" for row in saved if not topics.has_leader(row))
         return Begun(
             name=name,
             cluster=self._context.config.cluster,
@@ -218,7 +220,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
             history=[row.name for row in self.machine.backups],
             state_pieces=0,
             consoles=self.consoles(),
-            partitions=len(topics.partitions),
+            partitions=len(topics.partitions) - sum(logs.values()),
             leaders=[broker.node for broker in topics.brokers if topics.led_by.count(broker.node)],
             offline=list(islice(offline, OFFLINE_NAMED_MAX)),
         )

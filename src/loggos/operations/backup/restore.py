@@ -68,6 +68,7 @@ from loggos.streams.disaster_recovery import recover_topics, retire_transactiona
 from loggos.streams.log.store import DIRECTORY as PARTITIONS_FOLDER
 from loggos.streams.restore import abort_open_transactions, place_partitions, topic_settings, write_segments
 from loggos.streams.state_machine import STREAMS, StreamsMachine
+from loggos.streams.topics.commands import DropTopic
 
 RESTORED_ENTRIES: Final = (snapshots.DIRECTORY, DATA_PROCESS, identities.PATH)  # what a restore moves into the data directory
 
@@ -228,6 +229,8 @@ class Restore:
             table.replace_contents(table.empty_copy())
         # The backup may hold only some records of an open transaction. Those of a decided one are all there.
         self._apply(STREAMS, abort_open_transactions(self._streams.transactions))
+        for topic in [topic for topic in self._streams.topics.topics if topic.holds_logs]:  # the backup has none of their records
+            self._apply(STREAMS, DropTopic(topic.id))
         self._end_tasks()
         withdraw_full_requests(registry)
         settings = cast(SettingsStateMachine, registry.machines[SETTINGS])

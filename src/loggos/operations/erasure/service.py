@@ -16,9 +16,12 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.context import paced
 from loggos.files.state_machine import FILES, FilesStateMachine
+from loggos.fleet.commands import FLEET
+from loggos.fleet.state_machine import FleetStateMachine
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.membership.nodes import current_nodes
+from loggos.node.proposals import Proposer
 from loggos.node.replica import Replica
 from loggos.operations.backup.state_machine import BackupsStateMachine
 from loggos.operations.erasure.messages import (
@@ -40,11 +43,12 @@ from loggos.operations.erasure.messages import (
 from loggos.operations.erasure.worker import ErasureWorker
 from loggos.operations.runtime.service import NodeService, ServiceContext
 from loggos.protocols.kafka.topic_config import COMPACT
+from loggos.security.log_topics import log_topic
 from loggos.streams.state_machine import STREAMS, StreamsMachine
 from loggos.streams.topics.broker_settings import topic_defaults
-from loggos.streams.topics.commands import Topics
+from loggos.streams.topics.commands import DropTopic, Topics
 from loggos.streams.topics.settings import settings_of
-from loggos.streams.topics.table_rows import Topic
+from loggos.streams.topics.table_rows import TOPIC_ID_BYTES, Topic
 
 ERASURE_LEVEL: Final = 5
 RESEND_S: Final = 1.0
@@ -64,8 +68,13 @@ class _Run:
     remains: list[Remnant] = field(default_factory=list)
 
 
+def _summary(run: _Run, **details: Any) -> Erasure:
+    remains = sorted(dict.fromkeys(run.remains), key=lambda remnant: not remnant.is_on_nodes)
+    return Erasure(not any(remnant.is_on_nodes for remnant in remains), tuple(remains), **details)
+
+
 class ErasureService(NodeService, BaseLogListener):
-    """Erases keys and files on all nodes, one erasure at a time.
+    """Erases keys, files and topics of logs on all nodes, one erasure at a time.
 
     The methods raise CommandRejectedError or NotReadyError only if nothing was changed.
     """
@@ -75,6 +84,7 @@ class ErasureService(NodeService, BaseLogListener):
         self._backups = backups
         self._has_data_process = has_data_process
         self._is_busy = False
+        self._streams_proposer: Proposer | None = None
         self._on_reply: dict[int, Callable[[int, StepResult | None], None]] = {}
 
     def attach(self, replica: Replica) -> None:
@@ -108,6 +118,8 @@ class ErasureService(NodeService, BaseLogListener):
             raise CommandRejectedError(f"topic {name[:250]!r} does not exist: list the topics with `loggos topic ls`")
         if topic.is_internal:
             raise CommandRejectedError(f"topic {name} is read-only: delete the group, and then this topic, which is rebuilt")
+        if topic.holds_logs:
+            raise CommandRejectedError(f"topic {name} holds an application's logs, which have no keys: use `loggos erase logs`")
         defaults = topic_defaults(self._topics.broker_settings, self._context.config.id)
         if COMPACT not in settings_of((*defaults, *topic.settings)).cleanup_policy:
             raise CommandRejectedError(f"topic {name} is not compacted: a key can be erased only if cleanup.policy has `compact`")
@@ -156,6 +168,21 @@ class ErasureService(NodeService, BaseLogListener):
         numbers = ", ".join(map(str, missing[:PARTITIONS_NAMED_MAX])) + (", …" if len(missing) > PARTITIONS_NAMED_MAX else "")
         run.remains.append(Remnant("partition", f"no leader deleted the key in partition {numbers}: see `loggos topic why`"))
         return ends, held
+
+    # --- logs -------------------------------------------------------------------------------------------------------------------
+
+    async def erase_logs(self, application: str, on_start: Callable[[], None]) -> Erasure:
+        """Delete the topic of an application's logs, if it has one, and erase its records from the disks of all nodes."""
+        async with self._begin() as run:
+            on_start()
+            topic = self._topics.named(log_topic(application))
+            topic_id = bytes(TOPIC_ID_BYTES)  # the journals may have records of a topic that was deleted earlier
+            if topic is not None and topic.holds_logs:
+                topic_id = topic.id
+                self._streams_proposer = self._streams_proposer or Proposer(self._replica, STREAMS)
+                await self._streams_proposer.propose(DropTopic(topic.id))
+            await self._ask(run, RemoveValues(topic_id, b"", {}))
+            return _summary(run)
 
     # --- files ------------------------------------------------------------------------------------------------------------------
 
@@ -260,8 +287,11 @@ class ErasureService(NodeService, BaseLogListener):
         for location in dict.fromkeys([row.location for row in self._backups.backups]):
             message = f"earlier backups in {location} keep it: take a backup, and run `loggos backup prune` with --keep 1"
             run.remains.append(Remnant("backup", message, is_on_nodes=False))
-        remains = sorted(dict.fromkeys(run.remains), key=lambda remnant: not remnant.is_on_nodes)
-        return Erasure(not any(remnant.is_on_nodes for remnant in remains), tuple(remains), **details)
+        fleet = cast(FleetStateMachine | None, self._replica.registry.machines.get(FLEET))
+        if fleet is not None and len(fleet.workloads):
+            message = "logs keep whatever a task has printed of it: erase an application's with `loggos erase logs`"
+            run.remains.append(Remnant("logs", message, is_on_nodes=False))
+        return _summary(run, **details)
 
     async def _ask(self, run: _Run, step: Any, nodes: Collection[int] | None = None) -> list[StepResult]:
         """Have `nodes`, or all nodes, carry out one step of the erasure `run`. Record in `run` what they could not erase."""

@@ -176,12 +176,13 @@ class DrainSurvey:
         elif len([node for node in row.in_sync if node != self._node]) < row.replication_factor:
             progress.under_replicated_partitions += 1
         others = len(self._other_brokers)
-        self._check_factor(f"topic {topic.name}", row.replication_factor, others)
+        if not topic.holds_logs:  # whose replication factor follows the cluster's size
+            self._check_factor(f"topic {topic.name}", row.replication_factor, others)
         is_unreadable = is_last and (progress.is_down or not any(may_have_data(topics, replica) for replica in row.isr))
         if self._is_given_up(f"partition {name}", others, is_unreadable=is_unreadable):
             return
         self._is_needed |= self._node in row.in_sync and not any(map(topics.is_replica_live, row.isr))
-        self._is_needed |= progress.is_down and self._lowers_min_insync(row)
+        self._is_needed |= progress.is_down and not topic.holds_logs and self._lowers_min_insync(row)
         progress.partitions += 1
         progress.leaderships += row.leader == self._node and topics.has_leader(row)
         if not is_unreadable:

@@ -84,6 +84,8 @@ def restore_topic(backup: BackupReader, kafka: Kafka, admin: AdminClient, name: 
     topic = streams.topics.named(name)
     if topic is None:
         raise backup.missing(f"topic {name}")
+    if topic.holds_logs:
+        raise BackupError(f"topic {name} cannot be restored, because backups hold no logs of applications")
     admin.call("restore/check")
     staging = _StagingTopic(kafka, target)
     try:

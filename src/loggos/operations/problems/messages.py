@@ -27,6 +27,13 @@ class TimedReport(msgspec.Struct, frozen=True):
         return TimedReport(self.problems, self.made_s + by_s, self.expires_s + by_s)
 
 
+class AgentReport(msgspec.Struct, frozen=True, array_like=True, tag="agent problems"):
+    """What an agent sends to its own node: problems that are to be listed for the next `valid_s`."""
+
+    problems: tuple[Problem, ...]
+    valid_s: float
+
+
 class NodeReport(msgspec.Struct, frozen=True, tag="problems"):
     """A node's own problems, its leader, the peers that it is connected to, and the newest slow checks that it knows of."""
 

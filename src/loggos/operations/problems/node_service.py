@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import NotReadyError
 from loggos.base.ids import NodeId
+from loggos.fleet.commands import FLEET
+from loggos.node.log_listeners import BaseLogListener
 from loggos.node.replica import Replica
 from loggos.operations.backup.drill_health import DATABASE_BACKUP_METRICS, Protection
 from loggos.operations.problems.exchange import Exchange, Reports
 from loggos.operations.problems.grouping import folded
-from loggos.operations.problems.messages import TimedReport
+from loggos.operations.problems.messages import AgentReport, TimedReport
 from loggos.operations.problems.metrics import PROBLEM_METRICS, Survey
 from loggos.operations.problems.model import Problem, ProblemList
 from loggos.operations.problems.visibility import visible_to
@@ -31,6 +34,20 @@ if TYPE_CHECKING:
 
 AGE_S: Final = 0.5  # bounds the work that any number of readers cause
 LISTED_PER_KIND_MAX: Final = 50  # keeps the list within a response
+
+
+class _AgentReports(BaseLogListener):
+    """Receives the problems of the node's agent, which can send messages only on the fleet's channel."""
+
+    def __init__(self, node: int, report: Callable[[str, Sequence[Problem], float], None]) -> None:
+        self._node = node
+        self._report = report
+
+    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
+        if sender == self._node:
+            with suppress(msgspec.MsgspecError):  # any other message is for the agent
+                decoded = msgspec.msgpack.decode(message, type=AgentReport)
+                self._report("agent", decoded.problems, decoded.valid_s)
 
 
 class ProblemsNodeService(NodeService):
@@ -48,6 +65,8 @@ class ProblemsNodeService(NodeService):
         send = lambda peer, message: replica.send_to_peer(NodeId(peer), SETTINGS, message)
         self._exchange = Exchange(send, lambda: self._checks.own_report(), self._reports)
         self._node.settings.on_message = self._exchange.receive  # a listener of its own would cost every batch time
+        if "fleet" in self._node.config.services and FLEET in replica.registry.machines:
+            replica.subscribe(FLEET, _AgentReports(replica.node, self.report))
         self._node.member.metrics.add(PROBLEM_METRICS, lambda: self._exported)
         self._node.member.metrics.add(DATABASE_BACKUP_METRICS, self._exported_protections)
 

@@ -70,7 +70,10 @@ class BrokerConnection:
     Raises KafkaFailure if the broker is unreachable or does not respond in time, and KafkaSignInFailure if it rejects the client.
     """
 
-    def __init__(self, address: tuple[str, int], timeout_s: float, security: ClientSecurity | None = None) -> None:
+    def __init__(
+        self, address: tuple[str, int], timeout_s: float, security: ClientSecurity | None = None, client_id: bytes = CLIENT
+    ) -> None:
+        self._client_id = client_id
         self._where = f"{address[0]}:{address[1]}"
         self._correlation_id = 0
         self._hint = ""  # the likely remedy if the broker closes the connection at the next request
@@ -143,7 +146,7 @@ class BrokerConnection:
         self._correlation_id += 1
         request = messages()[name, "request"]
         response = messages()[name, "response"]
-        out = bytearray(_HEAD.pack(request.key, version, self._correlation_id, len(CLIENT)) + CLIENT)
+        out = bytearray(_HEAD.pack(request.key, version, self._correlation_id, len(self._client_id)) + self._client_id)
         if version >= request.flexible_from:
             out.append(0)
         writer(name, "request", version)(out, message)
@@ -199,8 +202,14 @@ class Kafka:
     """
 
     def __init__(
-        self, servers: str, timeout_s: float = 10.0, profile: Profile | None = None, settings: Mapping[str, Any] | None = None
+        self,
+        servers: str,
+        timeout_s: float = 10.0,
+        profile: Profile | None = None,
+        settings: Mapping[str, Any] | None = None,
+        client_id: bytes = CLIENT,
     ) -> None:
+        self._client_id = client_id
         self.profile = profile
         self._security: ClientSecurity | None = None
         if profile is not None or settings:
@@ -261,7 +270,7 @@ class Kafka:
 
     def _connect(self, address: tuple[str, int]) -> BrokerConnection:
         if address not in self._connections:
-            self._connections[address] = BrokerConnection(address, self._timeout_s, self._security)
+            self._connections[address] = BrokerConnection(address, self._timeout_s, self._security, self._client_id)
         return self._connections[address]
 
     def brokers(self) -> dict[int, tuple[str, int]]:

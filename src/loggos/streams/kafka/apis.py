@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from loggos.base.interfaces import Buffer
+from loggos.security.log_topics import SHIPPER_CLIENT_ID
+from loggos.security.state_machine import NODE_USER
 from loggos.streams.kafka.connection import KafkaConnection
 
 if TYPE_CHECKING:
@@ -32,6 +34,12 @@ class Request(msgspec.Struct, frozen=True):
     version: int
     client: str
     connection: KafkaConnection
+
+    @property
+    def is_from_shipper(self) -> bool:
+        """Whether a node sent it to ship logs. Where clients need not sign in, this only guards against accidents."""
+        caller = self.connection.caller
+        return self.client == SHIPPER_CLIENT_ID and (caller is None or caller.principal.name in ("", NODE_USER))
 
 
 class DeferredResponse:

@@ -11,6 +11,7 @@ from loggos.base.errors import NotReadyError
 from loggos.node.membership.nodes import current_nodes
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.protocols.kafka.schema import UUID_BYTES
+from loggos.security.log_topics import LOG_TOPIC_PREFIX
 from loggos.streams.broker import Broker
 from loggos.streams.cluster_id import kafka_cluster_id
 from loggos.streams.kafka.addresses import BrokerEndpoint, broker_endpoints
@@ -122,7 +123,7 @@ async def _by_name(broker: Broker, request: Request, name: str) -> dict[str, Any
     may_create = request.message.allow_auto_topic_creation and broker.context.section.create_topics
     if topic is not None and name == OFFSETS_TOPIC and not topic.is_internal:
         broker.offsets_view.warn_of_ordinary_topic()
-    if topic is None and (may_create or name == OFFSETS_TOPIC):
+    if topic is None and (may_create or name == OFFSETS_TOPIC) and not name.startswith(LOG_TOPIC_PREFIX):
         try:
             await _create_automatically(broker, request, name)
         except KafkaError as failure:
@@ -132,7 +133,8 @@ async def _by_name(broker: Broker, request: Request, name: str) -> dict[str, Any
 
 
 def _missing_topic_error(name: str) -> Code:
-    can_never_exist = topic_name_error(name) or (name != OFFSETS_TOPIC and reserved_name_error(name))
+    is_created_on_demand = name == OFFSETS_TOPIC or name.startswith(LOG_TOPIC_PREFIX)
+    can_never_exist = topic_name_error(name) or (not is_created_on_demand and reserved_name_error(name))
     return Code.INVALID_TOPIC_EXCEPTION if can_never_exist else Code.UNKNOWN_TOPIC_OR_PARTITION
 
 
@@ -163,7 +165,7 @@ def _topic(broker: Broker, topic: Topic) -> dict[str, Any]:
 
 
 def _topic_fields(topic: Topic) -> dict[str, Any]:
-    return {"name": topic.name, "topic_id": topic.id, "is_internal": topic.is_internal}
+    return {"name": topic.name, "topic_id": topic.id, "is_internal": topic.is_internal or topic.holds_logs}
 
 
 def _partition(broker: Broker, row: PartitionRow) -> dict[str, Any]:

@@ -180,7 +180,7 @@ class SecureConnection(KafkaConnection):
         """
         assert self.caller is not None
         is_fetching = self._in_progress and self._last_key == _FETCH
-        if is_fetching and not principal.keeps_rights_of(self.caller.principal, ResourceType.TOPIC):
+        if is_fetching and not principal.keeps_rights_of(self.caller.principal, ResourceType.TOPIC, ResourceType.FLEET):
             return False
         self.caller = Caller(self.access, principal, self.caller.client)
         return True

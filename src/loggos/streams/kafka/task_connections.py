@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 from loggos.base.ids import Index
 from loggos.base.task_identity import TASK_CLIENT_PREFIX, parse_task
 from loggos.node.log_listeners import BaseLogListener
+from loggos.security.log_topics import SHIPPER_CLIENT_ID
 from loggos.security.node_location import LOCAL_CLIENT_ID
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.connection import KafkaConnection
@@ -27,7 +28,7 @@ class TaskConnections(BaseLogListener):
     def admit(self, connection: KafkaConnection, client_id: str) -> None:
         """Tie a connection to the task that `client_id` names, if any, and close it if this broker knows no such live task."""
         task = parse_task(client_id.removeprefix(TASK_CLIENT_PREFIX)) if client_id.startswith(TASK_CLIENT_PREFIX) else 0
-        connection.is_on_node = bool(task) or client_id == LOCAL_CLIENT_ID
+        connection.is_on_node = bool(task) or client_id in (LOCAL_CLIENT_ID, SHIPPER_CLIENT_ID)
         if not task:
             return
         if task not in self._broker.machine.tasks:  # if the broker only lags behind, the client's next attempt succeeds

@@ -36,7 +36,8 @@ async def _create(broker: Broker, request: Request, entry: Any, times: int) -> d
         schema = next(({"schema": each.value} for each in entry.configs if each.name == SCHEMA), {})
         validate_only = request.message.validate_only
         with audited(request, "create topic", changes_nothing=validate_only, topic=entry.name, **schema):
-            created = await broker.create_topic(_topic_spec(entry), validate_only=validate_only)
+            spec = _topic_spec(entry)._replace(is_from_shipper=request.is_from_shipper)
+            created = await broker.create_topic(spec, validate_only=validate_only)
     except KafkaError as failure:
         return {"name": entry.name, "error_code": failure.code, "error_message": failure.reason}
     topic = broker.topics.topics.get(created.id)

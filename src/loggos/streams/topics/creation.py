@@ -27,7 +27,7 @@ class TopicSpec(NamedTuple):
     """The parameters of a request to create a topic.
 
     `partitions` and `replication_factor` are None for the configured defaults. `assignment` is empty if the broker is to place
-    the replicas.
+    the replicas. `is_from_shipper` allows a reserved name.
     """
 
     name: str
@@ -35,6 +35,7 @@ class TopicSpec(NamedTuple):
     replication_factor: int | None = None
     assignment: Assignment = ()
     settings: Iterable[tuple[str, str | None]] = ()
+    is_from_shipper: bool = False
 
 
 def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic: TopicId) -> list[Command]:
@@ -43,12 +44,12 @@ def plan_topic(topics: Topics, racks: Mapping[int, str], spec: TopicSpec, topic:
     `racks` covers all brokers that take replicas, live or not. `spec` must have an assignment, or both a partition count and a
     replication factor.
     """
-    name, partitions, replication_factor, assignment, settings = spec
+    name, partitions, replication_factor, assignment, settings, is_from_shipper = spec
     if reason := topic_name_error(name):
         raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
     if topics.named(name) is not None:
         raise KafkaError(Code.TOPIC_ALREADY_EXISTS, f"topic {name} already exists")
-    if reason := reserved_name_error(name):
+    if not is_from_shipper and (reason := reserved_name_error(name)):
         raise KafkaError(Code.INVALID_TOPIC_EXCEPTION, reason)
     if assignment:
         _check_assignment(topics, assignment, racks)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from loggos.security.log_topics import LOG_TOPIC_PREFIX
+
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 METADATA_TOPIC: Final = "__cluster_metadata"
 
@@ -17,4 +19,6 @@ _ADVICE: Final = {
 
 def reserved_name_error(name: str) -> str:
     """Return why a client cannot create a topic with this name, or "" if the name is not reserved."""
+    if name.startswith(LOG_TOPIC_PREFIX):
+        return f"names that begin with {LOG_TOPIC_PREFIX} are reserved: the nodes create such a topic for an application's logs"
     return f"the name {name} is reserved for an internal topic of Kafka: {_ADVICE[name]}" if name in _ADVICE else ""

@@ -125,7 +125,9 @@ class MovePlan:
         has_every_broker = bool(staying) and len(staying) == len(self._racks)
         # Otherwise the smaller ISR could stop acks=all writes, or be a single disk.
         is_healthy = all(node in self._live and (node in row.in_sync or node not in row.replicas) for node in staying)
-        dropped = set(nodes) - self._layout.must_replace if has_every_broker and is_healthy else set()
+        # The operator has not chosen the replication factor of applications' logs, so it follows the cluster's size.
+        must_replace = frozenset() if self._topics.topics[row.topic].holds_logs else self._layout.must_replace
+        dropped = set(nodes) - must_replace if has_every_broker and is_healthy else set()
         if staying and not row.removing:
             dropped.update(row.adding)  # these replicas were additional, so the partition loses none
         return tuple([node for node in nodes if node in self._racks or node not in dropped])

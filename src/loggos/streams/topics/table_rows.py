@@ -6,6 +6,8 @@ from msgspec import field
 from msgspec.structs import replace
 
 from loggos.base.table import Record
+from loggos.protocols.kafka.topic_config import SCHEMA
+from loggos.security.log_topics import LOG_TOPIC_PREFIX
 
 TopicId = bytes
 TOPIC_ID_BYTES = 16
@@ -66,6 +68,11 @@ class Topic(Record, frozen=True):
     partitions: int
     settings: tuple[Setting, ...] = ()
     is_internal: bool = False  # only the brokers write to it (streams/offsets_topic/)
+
+    @property
+    def holds_logs(self) -> bool:
+        """Whether the nodes have created it for an application's logs. A user's topic may be older than the reserved prefix."""
+        return self.name.startswith(LOG_TOPIC_PREFIX) and any(setting.name == SCHEMA for setting in self.settings)
 
 
 class Replica(Record, frozen=True):
