@@ -37,6 +37,7 @@ class Replica(msgspec.Struct, frozen=True, omit_defaults=True):
     is_silent: bool = False
     is_draining: bool = False  # it is unpublished because it is about to stop
     zone: str = ""  # with its region
+    revision: int = 0  # one of its service's `revisions`, if it has any
 
 
 class Shift(msgspec.Struct, frozen=True):
@@ -77,6 +78,7 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     bucket_hosts: tuple[str, ...] = ()
     latency_ms: int = 0  # of its objective
     shift: Shift | None = None
+    revisions: tuple[int, ...] = ()  # of an application's replicas while there are several, beginning with the earliest
 
 
 class Listing(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@
     tcp.py          the listeners and relays of TCP routes
     upstream.py     a replica and its connections, and its ejection when it cannot be reached
     routing.py      which service gets a request, and each service's balancer
+    rollout.py      keeps visitors and assets with their revision while several serve
     shift.py        sends more requests to one replica during a measurement
     meter.py        counts a service's requests, and those that miss its objective
     paths.py        matches a path with the routes of its host, without I/O

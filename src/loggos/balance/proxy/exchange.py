@@ -6,6 +6,8 @@ A request is tried on another replica as long as the client has seen nothing of 
 - it is idempotent (RFC 9110, section 9.2.2), small enough to have been kept, and only one replica has received it.
   repeats.py decides which replica may get it then.
 
+During a rollout, rollout.py narrows the choice, and a request for an asset that one revision lacks is sent to another.
+
 A response that breaks off later resets the client's connection, so that the client cannot take it for a complete one. After a 101
 the exchange is a tunnel: both bodies then last until a connection closes.
 """
@@ -34,6 +36,7 @@ from loggos.balance.proxy.heads import (
 )
 from loggos.balance.proxy.memory import CONNECTION_BYTES
 from loggos.balance.proxy.repeats import LastReplicaError, Suspect
+from loggos.balance.proxy.rollout import AssetMissingError, Visit
 from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVERIES_MAX, UPLOAD_BYTES_PER_S_MIN, UPLOAD_GRACE_S
 from loggos.protocols.service_watch import ABANDONED_S, UNANSWERED_S
 
@@ -52,7 +55,7 @@ class Exchange:
     __slots__ = (
         "_answered_s", "_asked_s", "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_hurried",
         "_is_chunking", "_kept", "_replica", "_sent_bytes", "_service", "_started_s", "_suspect", "_tried", "_tunnel_s",
-        "_uploaded_bytes", "body", "client", "request", "response", "silence_s", "upstream",
+        "_uploaded_bytes", "_visit", "body", "client", "request", "response", "silence_s", "upstream",
     )  # fmt: skip
     REUSES_CONNECTIONS = True
 
@@ -70,6 +73,7 @@ class Exchange:
         self._hurried = ""  # the address of a replica that did not accept within the short timeout
         self._deliveries = 0
         self._suspect: Suspect | None = None
+        self._visit: Visit | None = None  # during a rollout
         self._uploaded_bytes = 0
         self._head_start = b""  # of a response
         self._is_chunking = False
@@ -153,11 +157,18 @@ class Exchange:
     def send(self, now_s: float, spared: tuple[str, ...] = ()) -> None:
         """Choose a replica, and send it the request. A retry opens a connection, since idle ones may have failed as well."""
         service = self._service
-        endpoint = service.balancer.choose(now_s, self.client.origin, self._tried + spared)
-        if endpoint is None:
-            self.fail(503, "the service has no ready replica")
-            return
-        replica = service.replicas[endpoint.name]
+        avoided = self._tried + spared
+        replica = None
+        if service.rollout.revisions:
+            self._visit = self._visit or Visit(service.rollout, self.request, self._kept or b"")
+            replica = self._visit.held_replica(now_s, avoided)
+            avoided += self._visit.avoided(avoided)
+        if replica is None:
+            endpoint = service.balancer.choose(now_s, self.client.origin, avoided)
+            if endpoint is None:
+                self.fail(503, "the service has no ready replica")
+                return
+            replica = service.replicas[endpoint.name]
         self._begin_attempt(replica, now_s)
         connection = None if self._tried or not self.REUSES_CONNECTIONS else replica.take_idle(now_s)
         if connection is None:
@@ -234,6 +245,9 @@ class Exchange:
                 self.response = None
             self.fail(502, f"the replica's response is invalid: {error}")
             return
+        except AssetMissingError:
+            self._ask_another_revision()
+            return
         self._sent_bytes += len(content)
         is_done = response is not None and response.body.is_done
         self.client.transport.write(head + (as_chunks(content, is_done) if self._is_chunking else content))
@@ -262,8 +276,10 @@ class Exchange:
         return interim, b""
 
     def _begin_response(self, response: Response) -> bytes:
-        """Decide how the client learns where the response ends, and return the head for it."""
+        """Decide how the client learns where the response ends, and return the head for it. Raises AssetMissingError."""
         self.response = response
+        if self._visit is not None and self._replica is not None:
+            self._visit.take_response(response, self._replica.revision, monotonic(), self._tried)
         self._kept = None
         request = self.request
         if response.status == 101:
@@ -275,6 +291,27 @@ class Exchange:
             request.keeps_alive = False
         connection = CLOSE if not request.keeps_alive else b"" if request.is_http11 else KEEP_ALIVE
         return response.rebuilt(CHUNKED + connection if self._is_chunking else connection)
+
+    def _ask_another_revision(self) -> None:
+        """Discard a response that lacks an asset. The attempt counts neither for its replica nor for the objective."""
+        visit, replica, now_s = self._visit, self._replica, monotonic()
+        assert visit is not None and replica is not None
+        self._end_attempt(now_s, ok=None)
+        self.response = None
+        self._deliveries -= 1
+        self._asked_s = now_s
+        self.client.extend_deadline()
+        if visit.can_continue(now_s, self._tried):
+            self.send(now_s)
+        else:
+            visit.has_waited = True
+            self._connecting = replica.spawn(self._send_after_listing())
+
+    async def _send_after_listing(self) -> None:
+        await asyncio.sleep(self.client.settings.listing_lag_s)
+        self._connecting = None
+        self._asked_s = monotonic()
+        self.send(self._asked_s)
 
     def _begin_tunnel(self) -> None:
         """Count the handshake as the request's latency, and the tunnel as load on its replica for as long as it is open."""
@@ -374,7 +411,8 @@ class Exchange:
             if self.client.is_blocked:
                 connection.transport.resume_reading()
         is_unsupported = response.status == 501 and self._service.bucket  # S3's answer to a client's mistake, even unsigned
-        self._end(now_s, None if self._tunnel_s or is_unsupported else response.status < 500, response.status)
+        is_miss = self._visit is not None and self._visit.is_miss
+        self._end(now_s, None if self._tunnel_s or is_unsupported or is_miss else response.status < 500, response.status)
         self.client.exchange_finished(self, now_s)
 
     def fail(self, status: int, reason: str) -> None:

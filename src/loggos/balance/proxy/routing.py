@@ -18,6 +18,7 @@ from loggos.balance.proxy.buckets import first_segment
 from loggos.balance.proxy.meter import Meter
 from loggos.balance.proxy.own_zone import OwnZoneFirst
 from loggos.balance.proxy.paths import longest_prefix
+from loggos.balance.proxy.rollout import Rollout
 from loggos.balance.proxy.settings import DEFAULT_POLICY, Settings
 from loggos.balance.proxy.shift import Shifter
 from loggos.balance.proxy.upstream import NodeTls, Spawn, Upstream
@@ -57,6 +58,7 @@ class Service:
             chooser = OwnZoneFirst(chooser, settings.zone)
         self._balancer = Balancer(chooser, dice, panic_below=_PANIC_BELOW, keeps_latencies=False)
         self.balancer: Balancer | Shifter = self._balancer
+        self.rollout = Rollout(self, settings.asset_hold_s)
         self._settings = settings
         self._spawn = spawn
         self._quiet_until_s = 0.0
@@ -68,6 +70,7 @@ class Service:
         self.application = listing.application
         self.bucket = listing.bucket.encode()
         self.meter.set_bound(listing.latency_ms)
+        self.rollout.revisions = listing.revisions
         self._tls = node_tls if listing.bucket else None
         self.silence_s = listing.silence_ms / 1000 or self._settings.silence_s
         self.buffers_uploads = self._settings.buffers_uploads and not listing.streams_uploads
@@ -109,11 +112,14 @@ class Service:
             self.usable = usable
             self._endpoints = endpoints
             self._balancer.update(endpoints, monotonic())
+        self.rollout.update(replicas, monotonic())
+        held = self.rollout.held(monotonic())
         for address, upstream in list(self.replicas.items()):
             if address not in usable:
                 upstream.unpublish()
             if address in listed:
                 replica = listed[address]
+                upstream.revision = replica.revision
                 upstream.is_silent = replica.is_silent
                 upstream.has_drained = replica.is_draining or (upstream.has_drained and not replica.is_published)
                 upstream.is_fixed = not replica.task and not self.bucket
@@ -122,7 +128,7 @@ class Service:
                     exchange.replica_ended(was_silent=upstream.is_silent)
                 elif upstream.is_silent and usable and address not in usable:
                     exchange.replica_silent()
-            if not upstream.is_published and not upstream.exchanges:
+            if not upstream.is_published and not upstream.exchanges and upstream not in held:
                 del self.replicas[address]
 
 
@@ -219,8 +225,9 @@ class Router:
             yield from service.replicas.values()
 
     def busy(self) -> set[str]:
-        """Return the addresses of the replicas that have a request or a tunnel."""
-        return {upstream.address for upstream in self.upstreams() if upstream.exchanges}
+        """Return the addresses of the replicas that have a request or a tunnel, or are held for their assets."""
+        held = {upstream.address for service in self._services.values() for upstream in service.rollout.held(monotonic())}
+        return held | {upstream.address for upstream in self.upstreams() if upstream.exchanges}
 
     def traffic(self) -> dict[str, Traffic]:
         """Return each routed service's counts."""

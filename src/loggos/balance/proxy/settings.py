@@ -40,6 +40,8 @@ class Settings:
     upstream_idle_s: float = 1.0  # shorter than any common server's keep-alive timeout; gunicorn's is 2 s (conbench#1156)
     probe_s: float = 1.0  # between attempts to connect to an ejected replica
     crash_report_s: float = 5.0  # for a live node to report a replica's crash, after which the node counts as lost
+    listing_lag_s: float = 0.5  # by which another node's proxy may have learned earlier that a replica is ready
+    asset_hold_s: float = 5.0  # for the last pages of a revision to load assets that only its draining replica has
     stop_s: float = 8.0  # for requests in flight after SIGTERM; the fleet sends SIGKILL after 10 s
     tick_s: float = 0.25
     trusted: Networks = ()  # of the balancers whose forwarding fields are believed

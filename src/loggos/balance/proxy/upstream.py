@@ -147,6 +147,7 @@ class Upstream:
         self.exchanges: dict[Exchange, None] = {}
         self.repeats: set[Exchange] = set()  # the exchanges that a replica has dropped before
         self.idle: dict[UpstreamConnection, None] = {}  # the longest idle first
+        self.revision = 0  # while several serve
         self.is_published = True
         self.is_silent = False
         self.has_drained = False  # it was unpublished in order to be stopped

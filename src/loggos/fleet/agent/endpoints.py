@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.closed_ports import CLOSED_PORTS
+from loggos.fleet.agent.serving_revisions import serving_revisions
 from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.bounds import WORKLOADS_MAX
 from loggos.fleet.buckets import bucket_listings
@@ -260,6 +261,7 @@ class Endpoints:
         settled = [route for route in spec.routes if "/" not in route or (stable and route in stable.spec.routes)]
         routes = dict.fromkeys(() if workload.is_stopped else settled)
         replicas = []
+        revisions = serving_revisions(machine, workload)
         for task in machine.open_tasks_of(workload.name):
             node = machine.nodes.get(task.node)
             if task.state not in _LISTED or not task.port or node is None:
@@ -268,7 +270,8 @@ class Endpoints:
             is_draining = task.state is TaskState.DRAINING
             labels = dict(node.offer.labels)
             zone = Location(zone=labels.get("zone", ""), region=labels.get("region", "")).full_zone
-            replicas.append(Replica(address, task.id, task.is_published, not node.sees_tasks, is_draining, zone))
+            revision = revisions.get(task.revision, 0)
+            replicas.append(Replica(address, task.id, task.is_published, not node.sees_tasks, is_draining, zone, revision))
             if task.is_published:  # an earlier revision keeps its routes for as long as it serves
                 routes.update(dict.fromkeys(machine.spec_of(task).routes))
         proxy = machine.workloads.get(PROXY)
@@ -283,6 +286,7 @@ class Endpoints:
             silence_ms=spec.silence_ms or defaults.silence_ms,
             streams_uploads=spec.streams_uploads,
             latency_ms=spec.objective.latency_ms if spec.objective else 0,
+            revisions=tuple(dict.fromkeys(revisions.values())),
         )
 
     # --- drains -----------------------------------------------------------------------------------------------------------------

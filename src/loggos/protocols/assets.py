@@ -1,0 +1,39 @@
+"""Recognises the assets of a web page by their names, for the proxy and for a replica's folder (docs/decisions/0107).
+
+A bundler puts a hash of a file's content into its name. A hash in hexadecimal is easy to tell from a word. One of eight letters and
+digits, as Vite, Rollup and esbuild write it, sometimes is not: `index-abcdefgh.js` looks like `user-settings.js`.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_TYPES: Final = "m?js|css|wasm|woff2?|[ot]tf|eot|svg|png|jpe?g|gif|webp|avif|ico|mp[34]|webm|ogg|wav|glb|webmanifest"
+_VARIANTS: Final = r"(?:\.map)?(?:\.gz|\.br|\.zst)?"
+_ASSET: Final = re.compile(rf"\.(?:{_TYPES}){_VARIANTS}\Z", re.IGNORECASE)
+_HEXADECIMAL: Final = re.compile(r"(?:\A|[._~-])(?=[0-9]*[a-f])[0-9a-f]{8,}[._]")  # digits alone may be a date
+_OF_DJANGO: Final = re.compile(rf"\.[0-9a-f]{{12}}\.(?:{_TYPES}|json|html|txt|xml|pdf){_VARIANTS}\Z")
+_SHORT: Final = re.compile(rf"(?:\A|[.-])([A-Za-z0-9_-]{{8}}|[0-9]{{9,}})(?:\.chunk|\.bundle|\.min)?\.(?:{_TYPES}){_VARIANTS}\Z")
+_WORDS: Final = re.compile(r"(?:[_-]?(?:[A-Za-z][a-z]{2,}+|[0-9]++)|(?:\A|[_-])[a-z][a-z0-9]?(?![^_-]))+")
+# Next.js, SvelteKit and Astro keep only hashed files here, and in some of them the hash is in a folder's name.
+_IMMUTABLE: Final = re.compile(r"(?:\A|/)(?:[._]next/static|_app/immutable|_astro)/")
+
+
+def is_hashed(path: str) -> bool:
+    """Return whether a file's path clearly is that of an asset with a hash."""
+    name = path.rpartition("/")[2]
+    if _IMMUTABLE.search(path) or _OF_DJANGO.search(name) or (_ASSET.search(name) and _HEXADECIMAL.search(name)):
+        return True
+    short = _SHORT.search(name)
+    return short is not None and not _WORDS.fullmatch(short[1])
+
+
+def may_be_hashed(path: str) -> bool:
+    """Return whether a path is hashed, or has a word or a number where a hash would be."""
+    return _SHORT.search(path.rpartition("/")[2]) is not None or is_hashed(path)
+
+
+def is_asset(path: str) -> bool:
+    """Return whether a path is that of a script, a style sheet, a font or a medium, with or without a hash."""
+    return _ASSET.search(path) is not None or is_hashed(path)
