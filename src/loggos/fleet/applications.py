@@ -13,6 +13,7 @@ from loggos.fleet.workloads import RELEASE, QueueSpec, WorkloadSpec, scoped
 
 APPLICATIONS_LEVEL: Final = 6  # the feature level of all commands in this file
 INSTALLER_PREFIX: Final = "UV_INDEX_"  # of the secrets that only the installer receives
+COPY_OF: Final = "copy of "  # no user's name has a space
 VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 Members = tuple[tuple[str, int], ...]  # workloads and their revisions, sorted by name
@@ -21,6 +22,11 @@ Members = tuple[tuple[str, int], ...]  # workloads and their revisions, sorted b
 def prefix_of(application: str) -> str:
     """Return the start of an application's names. Grants and owners refer to the application by it."""
     return scoped(application, "")
+
+
+def preview_prefix(application: str) -> str:
+    """Return the start of the names of an application's previews."""
+    return f"{application}-preview-"
 
 
 def scope_of(name: str) -> str:
@@ -51,6 +57,27 @@ class ReleaseState(IntEnum):
     STOPPED = 7
 
 
+class Environment(Record, frozen=True):
+    """Marks an application as the environment `name` of the application `base`, or as a preview with its overrides."""
+
+    base: str
+    name: str
+    branch: str = ""  # of a preview, like the further fields
+    secrets_from: str = ""  # the environment's application, which need not exist
+    lifetime_ms: int = 0
+    expires_wall_ms: int = 0
+
+    @property
+    def label(self) -> str:
+        """What it is, for people."""
+        return f"preview {self.branch} of {self.base}" if self.branch else f"environment {self.name} of {self.base}"
+
+    @property
+    def copier(self) -> str:
+        """Stands for the user who set a secret that a preview has from its environment."""
+        return f"{COPY_OF}{self.secrets_from}"
+
+
 class Application(Record, frozen=True):
     """An application. `pending`, `current` and `good` are numbers of its releases, or 0."""
 
@@ -62,6 +89,12 @@ class Application(Record, frozen=True):
     is_stopped: bool = False
     is_removed: bool = False  # its rows are dropped once its workloads are gone
     resumed_by: int = 0  # the first release after a stop, until one is done or reverts. Till then, workloads may be left stopped
+    environment: Environment | None = None
+
+    @property
+    def is_preview(self) -> bool:
+        """Whether it was created as a preview, and so expires."""
+        return self.environment is not None and bool(self.environment.branch)
 
 
 class GitCommit(Record, frozen=True):
@@ -134,6 +167,9 @@ class Deploy(Command, frozen=True, tag=50):
     project: Project | None = None
     owners_term: int = 0
     commit: GitCommit | None = None
+    environment: Environment | None = None
+    copies: tuple[tuple[str, bytes], ...] = ()  # the sealed secrets that a preview gets; an empty one is removed
+    reason: str = ""  # of the release, unless that is "apply"
 
 
 class RevertApplication(Command, frozen=True, tag=51):

@@ -26,7 +26,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import applications, commands
 from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_MS_MAX
 from loggos.fleet.controller import commands as decisions
-from loggos.fleet.handlers.destructions import DestructionHandlers
+from loggos.fleet.handlers.environments import EnvironmentHandlers
 from loggos.fleet.handlers.measurements import MeasurementHandlers
 from loggos.fleet.handlers.rotations import RotationHandlers
 from loggos.fleet.handlers.tasks import TaskHandlers
@@ -34,7 +34,7 @@ from loggos.fleet.removal.commands import DestroyApplication, ReportDestruction
 from loggos.fleet.table_rows import FleetNode, NodeMark, TaskState
 
 
-class FleetStateMachine(DestructionHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers):
+class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers):
     """The replicated state of the fleet."""
 
     ID = commands.FLEET

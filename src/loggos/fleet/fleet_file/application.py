@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
 from typing import Final
 
@@ -103,4 +104,4 @@ def _release_table(section: Section, defaults: Section) -> Section | None:
     command: tuple[str, ...] = section.get(RELEASE, parse_command, ())
     if not command:
         return None
-    return Section(section.file, section.text, (*section.path, RELEASE), {"command": section.values[RELEASE]}, defaults)
+    return dataclasses.replace(section, path=(*section.path, RELEASE), values={"command": section.values[RELEASE]}, defaults=defaults)

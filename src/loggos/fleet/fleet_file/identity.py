@@ -35,7 +35,8 @@ _REMOTE: Final = re.compile(r"(?:\w+://)?(?:[^/]*@)?([\w.-]+)(?::\d+/|[:/])/?(.+
 
 
 def project_of(file: FleetFile) -> Project:
-    """Return the identity of a fleet file's folder. Whatever cannot be read is only missing as evidence."""
+    """Return the identity of a fleet file's folder, which its environments share. What cannot be read is no evidence."""
+    file = file.base or file
     folder = file.path.parent.resolve()
     location = f"{socket.gethostname()}:{folder}"
     name = _package_name(folder)

@@ -6,16 +6,19 @@ import os
 import re
 import tomllib
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import InputError
+from loggos.fleet.applications import Environment
 from loggos.fleet.code.requirements import Packaging
 from loggos.fleet.fleet_file import workload
 from loggos.fleet.fleet_file.application import read_application
+from loggos.fleet.fleet_file.overrides import Choice, environment_names, read_variant
 from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.separation import separated
 from loggos.fleet.fleet_file.values import (
     CPU_MILLI_MAX,
     MEMORY_MIB_MAX,
@@ -61,6 +64,8 @@ class FleetFile:
     sections: Mapping[str, Section] = field(repr=False)  # by workload
     root: Section = field(repr=False)
     application: str = ""
+    environment: Environment | None = None
+    base: FleetFile | None = field(default=None, repr=False)  # of an environment: the file without its overrides
 
     def locate(self, workload: str, key: str = "") -> str:
         """Return "file:line" of a workload's key, which may be in [defaults], or of its table if the key is not set."""
@@ -79,7 +84,7 @@ class FleetFile:
         return self.sections[workload].error(key, reason)
 
 
-def read_fleet_file(path: Path, policies: Collection[str] = ()) -> FleetFile:
+def read_fleet_file(path: Path, policies: Collection[str] = (), choice: Choice | None = None) -> FleetFile:
     """Read a fleet file, or the fleet.toml in a folder. `policies` are the valid balancing policies, if they are to be checked.
 
     Raises InputError with the file, the line and the reason.
@@ -93,18 +98,40 @@ def read_fleet_file(path: Path, policies: Collection[str] = ()) -> FleetFile:
         raise InputError(f"{path} cannot be read: {describe_error(error)}; check the path{advice}") from error
     if len(raw) > FILE_BYTES_MAX:
         raise InputError(f"{path} is larger than {FILE_BYTES_MAX >> 10} KiB: split it into several fleet files")
-    return parse_fleet_file(decode_text(raw, str(path)), path, policies)
+    return parse_fleet_file(decode_text(raw, str(path)), path, policies, choice)
 
 
-def parse_fleet_file(text: str, path: Path, policies: Collection[str] = ()) -> FleetFile:
-    """Parse the text of the fleet file at `path`, against whose folder `code` and `image` are resolved. Raises InputError."""
+def parse_fleet_file(text: str, path: Path, policies: Collection[str] = (), choice: Choice | None = None) -> FleetFile:
+    """Parse the text of the fleet file at `path`, against whose folder `code` and `image` are resolved. Raises InputError.
+
+    All environments are checked for mistakes, but only the chosen one for what it would share with the file's application.
+    """
     root = _parse_toml(text, str(path))
+    file = _read_tables(root, path, policies)
+    owners: dict[str, str] = {}
+    for name in environment_names(root, file.application):
+        variant = read_variant(root, file.application, Choice(name))
+        _read_tables(variant.root, path, policies, variant.application)
+        if (other := owners.setdefault(variant.application, name)) != name:
+            raise root.table("env").error(name, f"[env.{other}] is also the application {variant.application}: rename one")
+    if choice is None:
+        return file
+    variant = read_variant(root, file.application, choice)
+    chosen = _read_tables(variant.root, path, policies, variant.application)
+    specs = separated(file.specs, chosen.specs, chosen.sections, variant, choice.host)
+    chosen = replace(chosen, specs=tuple(specs), environment=variant.environment, base=file)
+    _check_routes(chosen, policies)
+    return chosen
+
+
+def _read_tables(root: Section, path: Path, policies: Collection[str], renamed: str = "") -> FleetFile:
     readers = {"service": workload.read_service, "task": workload.read_task}
     readers |= {each.table: each.table_part().expand for each in DATABASES}
-    root.check_keys((*readers, "queue", *BUILT_IN, "defaults", "application"))
+    root.check_keys((*readers, "queue", *BUILT_IN, "defaults", "application", "env"))
     defaults = root.table("defaults")
     workload.check_defaults(defaults)
     application = read_application(root, defaults)
+    application = replace(application, name=renamed or application.name)
     sections: dict[str, Section] = {}
     sources: dict[str, Source] = {}
     specs: list[WorkloadSpec] = []

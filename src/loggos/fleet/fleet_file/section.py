@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.values import each, integer, shown, suggestion
@@ -14,7 +15,7 @@ from loggos.lib.toml_reader import locate
 T = TypeVar("T")
 
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
-_NAMED_TABLES: Final = ("service", "task", "postgres", "redis", "queue")
+_NAMED_TABLES: Final = ("service", "task", "postgres", "redis", "queue", "env")
 _USUAL_NAMES: Final = {  # what other systems call a key, where the spelling gives no hint
     "environment": "env",
     "schedule": "cron",
@@ -33,13 +34,18 @@ _USUAL_NAMES: Final = {  # what other systems call a key, where the spelling giv
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """The table at `path` in the TOML `text`. A key that it lacks is looked up in `defaults`, and reported there."""
+    """The table at `path` in the TOML `text`. A key that it lacks is looked up in `defaults`, and reported there.
+
+    `values` may have the `overrides` of an `environment`, which are also reported where they are written.
+    """
 
     file: str
     text: str
     path: tuple[str, ...]
     values: Mapping[str, object]
     defaults: Section | None = None
+    environment: str = ""
+    overrides: Mapping[str, object] | None = None  # of the whole file
 
     def __contains__(self, key: str) -> bool:
         return key in self._owner(key).values
@@ -48,15 +54,29 @@ class Section:
         is_inherited = self.defaults is not None and key not in self.values and key in self.defaults.values
         return self.defaults if self.defaults is not None and is_inherited else self
 
+    def is_overridden(self, key: str) -> bool:
+        """Return whether the environment sets a key."""
+        return self._has_override((*self._owner(key).path, key))
+
+    def _has_override(self, path: tuple[str, ...]) -> bool:
+        value: Any = self.overrides
+        for part in path:
+            value = value.get(part) if isinstance(value, dict) else value
+        return value is not None
+
+    def _as_written(self, path: tuple[str, ...]) -> tuple[str, ...]:
+        return ("env", self.environment, *path) if self._has_override(path) else path
+
     def locate(self, key: str = "") -> str:
         """Return "file:line" of a key, or of the table if the key is not set."""
-        return locate(self.text, self.file, (*self._owner(key).path, key) if key in self else self.path)
+        return locate(self.text, self.file, self._as_written((*self._owner(key).path, key) if key in self else self.path))
 
     def error(self, key: str, reason: str) -> InputError:
         """Return the error for a key, or for the whole table if `key` is ""."""
-        path = (*self._owner(key).path, key) if key else self.path
+        path = self._as_written((*self._owner(key).path, key) if key else self.path)
         dotted = ".".join(part if _BARE_KEY.fullmatch(part) else shown(part) for part in path)
-        return InputError(f"{self.locate(key)}: {dotted or shown(key)}: {reason}")
+        within = f" (in the environment {self.environment})" if self.environment and path[:1] != ("env",) else ""
+        return InputError(f"{self.locate(key)}: {dotted or shown(key)}{within}: {reason}")
 
     def check_keys(self, known: Collection[str]) -> None:
         """Raise InputError for the first key that is not known, and suggest the closest one."""
@@ -88,4 +108,4 @@ class Section:
         if not isinstance(values, dict):
             header = ".".join((*self.path, key)) if self.path else f"{key}.NAME" if key in _NAMED_TABLES else key
             raise self.error(key, f"expected a table, not {shown(values)}: write its keys under {shown(f'[{header}]')}")
-        return Section(self.file, self.text, (*self.path, key), values, defaults)
+        return dataclasses.replace(self, path=(*self.path, key), values=values, defaults=defaults)

@@ -63,7 +63,7 @@ class ApplicationHandlers(SecretHandlers):
         if name not in self.applications:
             self.applications.put(Application(name))
         members = self._stored_members(((spec, command.user) for spec in own), stamps, command.commit)
-        draft = AppRelease(name, 0, members, "apply", command.user, is_applied=True, commit=command.commit)
+        draft = AppRelease(name, 0, members, command.reason or "apply", command.user, is_applied=True, commit=command.commit)
         return self._add_release(draft, index, stamps)
 
     def released_application(self, specs: Sequence[WorkloadSpec]) -> str:

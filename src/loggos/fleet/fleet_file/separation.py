@@ -1,0 +1,156 @@
+"""Keeps an environment or a preview apart from the file's own application.
+
+Hosts and buckets that it does not set get names of their own, also in its variables. What cannot be derived is rejected: ports,
+services of other applications, and databases outside the cluster.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import InputError
+from loggos.fleet.applications import scope_of
+from loggos.fleet.bounds import NAME_CHARS_MAX
+from loggos.fleet.buckets import bucket_problem
+from loggos.fleet.fleet_file.overrides import SHARED_TABLES, Variant
+from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.values import parse_route
+from loggos.fleet.route_owners import site_of
+from loggos.fleet.workloads import WorkloadSpec
+from loggos.protocols.routes import ANY_HOST, split_route
+
+Names = Mapping[str, str]  # the name that replaces each
+
+# A whole host name, perhaps after a dot as in Django's ALLOWED_HOSTS. The domain of a mail address is none.
+_HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
+_DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!.*\$\{)")
+
+
+def separated(
+    base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], variant: Variant, host: str
+) -> list[WorkloadSpec]:
+    """Return the specifications of `variant`, given those of the file's own application. `host` is a preview's, or ""."""
+    hosts = _derived_hosts(base, variant.host) | _overridden_hosts(base, specs, sections)
+    inherited = (spec.bucket for spec in specs if spec.bucket and not sections[spec.name].is_overridden("bucket"))
+    buckets = {} if variant.label else {name: f"{name}-{variant.environment.name}" for name in inherited}
+    specs = [_renamed(spec, sections[spec.name], hosts, buckets, _is_inherited) for spec in specs]
+    taken = [*base]
+    if variant.label:
+        taken += specs
+        own = [name for name in _hosts(specs) if name not in _hosts(base) and not name.startswith(ANY_HOST)]
+        parent = variant.host or next(iter(own), "")
+        hosts = _derived_hosts(specs, host or (parent and f"{variant.label}.{parent}"))
+        buckets = {spec.bucket: _preview_bucket(variant.application, spec.bucket) for spec in specs if spec.bucket}
+        specs = [_renamed(spec, sections[spec.name], hosts, buckets, lambda *_: True) for spec in specs]
+    for spec in (each for each in specs if each.name not in SHARED_TABLES):
+        _check_addresses(spec, sections[spec.name], taken, variant)
+        _check_data(spec, sections[spec.name], base, variant)
+    return specs
+
+
+def _is_inherited(section: Section, key: str) -> bool:
+    return not section.is_overridden(key)
+
+
+def _hosts(specs: Iterable[WorkloadSpec]) -> list[str]:
+    return list(dict.fromkeys(host for spec in specs for route in spec.routes if (host := split_route(route).host)))
+
+
+def _derived_hosts(specs: Sequence[WorkloadSpec], host: str) -> dict[str, str]:
+    """The first host becomes `host`. Another, such as api.example.org, becomes api-HOST, which the same DNS wildcard covers."""
+    old = _hosts(specs) if host else []
+    first = next((name for name in old if not name.startswith(ANY_HOST)), "")
+    labels = {name: name.partition(".")[0] for name in old if name not in (first, ANY_HOST)}
+    return dict.fromkeys(old, host) | {name: label + ("." if label == ANY_HOST else "-") + host for name, label in labels.items()}
+
+
+def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section]) -> Names:
+    """Pair the hosts of the routes that an environment replaces with its own, in their order."""
+    before = {spec.name.partition(".")[2]: spec for spec in base if spec.application}
+    hosts = {}
+    for spec in specs:
+        old = before.get(spec.name.partition(".")[2])
+        new = [name for name in _hosts([spec]) if not name.startswith(ANY_HOST)]
+        if old and new and sections[spec.name].is_overridden("route"):
+            hosts |= dict.fromkeys(_hosts([old]), new[0]) | dict(zip(_hosts([old]), new, strict=False))
+    return {old: new for old, new in hosts.items() if not old.startswith(ANY_HOST)}
+
+
+def _preview_bucket(application: str, bucket: str) -> str:
+    """Return a name that only this preview has, because its buckets are deleted with it."""
+    prefix = f"{application.replace('_', '-')}."
+    return prefix + (bucket if len(prefix + bucket) <= NAME_CHARS_MAX else hashlib.sha256(bucket.encode()).hexdigest()[:8])
+
+
+def _variables_with(section: Section, name: str) -> Section:
+    """Return the table `env` that sets one of a workload's variables: its own, or that of [defaults]."""
+    own = section.table("env")
+    return own if name in own or section.defaults is None else section.defaults.table("env")
+
+
+def _renamed(
+    spec: WorkloadSpec, section: Section, hosts: Names, buckets: Names, may_change: Callable[[Section, str], bool]
+) -> WorkloadSpec:
+    def in_text(text: str) -> str:
+        return _HOST.sub(lambda found: hosts.get(found[0].lower(), found[0]), text)
+
+    def in_variable(name: str, value: str) -> str:
+        for old, new in buckets.items():
+            if value == old and "BUCKET" in name.upper():
+                return new
+            origins = "|".join(re.escape(each) for each in ("s3:/", spec.bucket_url) if each)
+            value = re.sub(rf"({origins})/{re.escape(old)}(?![\w.-])", rf"\1/{new}", value)
+        return in_text(value)
+
+    routes = spec.routes
+    if may_change(section, "route"):
+        moved = (route._replace(host=hosts.get(route.host, route.host)) for route in map(split_route, routes))
+        routes = section.get("route", lambda _: tuple(dict.fromkeys(parse_route(str(route)) for route in moved)), ())
+    variables = [
+        (name, in_variable(name, value) if may_change(_variables_with(section, name), name) else value)
+        for name, value in spec.environment
+    ]
+    bucket = buckets.get(spec.bucket, spec.bucket) if may_change(section, "bucket") else spec.bucket
+    return replace(spec, routes=routes, environment=tuple(variables), bucket=bucket, bucket_url=in_text(spec.bucket_url))
+
+
+def _clash(section: Section, key: str, what: str, variant: Variant, advice: str = "") -> InputError:
+    table = f"[env.{variant.environment.name}]"
+    path = ".".join((*section.path, key))
+    advice = advice or (f'add without = ["{path}"]' if variant.label else f'set another {key}, or without = ["{path}"],')
+    return section.error(key, f"{variant.application} would take {what}: {advice} under {table}")
+
+
+def _check_addresses(spec: WorkloadSpec, section: Section, taken: Sequence[WorkloadSpec], variant: Variant) -> None:
+    whose = "which is not its own" if variant.label else f"which is that of {variant.environment.base}"
+    sites = {site_of(route) for other in taken for route in other.routes}
+    for site in (each for each in map(site_of, spec.routes) if each in sites):
+        advice = f'set host = "{variant.environment.name}.example.org"'
+        if variant.label:
+            advice = f"name a host of its own with --host, or {advice}"
+        elif section.is_overridden("route"):
+            advice = "set another route"
+        raise _clash(section, "route", f"the route {site}, {whose}", variant, "" if site.port else advice)
+    if spec.port and any(spec.port == other.port for other in taken):
+        raise _clash(section, "port", f"the port {spec.port}, {whose}", variant)
+
+
+def _check_data(spec: WorkloadSpec, section: Section, base: Sequence[WorkloadSpec], variant: Variant) -> None:
+    owner = variant.environment.base
+    if spec.bucket and any(spec.bucket == other.bucket for other in base):
+        raise _clash(section, "bucket", f"the bucket {spec.bucket}, which is that of {owner}", variant, "set another bucket")
+    if spec.bucket and bucket_problem(spec.bucket):
+        raise _clash(section, "bucket", f"the bucket {spec.bucket}, whose name is too long", variant, "set a shorter bucket")
+    for used in spec.uses:
+        if scope_of(used) != variant.application and not section.is_overridden("uses"):
+            advice = "to share it or to use another, set uses"
+            raise _clash(section, "uses", f"{used}, which {owner} uses and which is outside the application", variant, advice)
+    for name, value in spec.environment:
+        table = _variables_with(section, name)
+        if _DATABASE_URL.match(value) and not table.is_overridden(name):
+            raise _clash(table, name, f"the database of {owner}", variant, f"to share it or to use another, set {name}")
