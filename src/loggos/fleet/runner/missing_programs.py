@@ -1,0 +1,42 @@
+"""Recognises a missing program in the output of a command, and names the package that has it."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+OUTPUT_BYTES: Final = 4096  # of the end of a command's output; npm prints several lines after the shell's message
+_NODE: Final = "Node.js (`apt install nodejs npm`, or from nodejs.org)"
+_COMPILER: Final = "a compiler (`apt install build-essential`)"
+_PACKAGES: Final = {
+    **dict.fromkeys(("node", "npm", "npx", "corepack"), _NODE),
+    **{name: f"it (`npm install --global {name}`)" for name in ("pnpm", "yarn", "bun")},
+    **dict.fromkeys(("gcc", "cc", "g++", "c++", "make"), _COMPILER),
+    **dict.fromkeys(("mysql_config", "mariadb_config"), "it (`apt install default-libmysqlclient-dev pkg-config`)"),
+    **{name: f"it (`apt install {name}`)" for name in ("git", "curl", "bash", "ffmpeg", "pkg-config", "cargo", "cmake")},
+    "go": "Go (from go.dev into /usr/local/go, or `apt install golang-go`)",
+    "pg_config": "it (`apt install libpq-dev build-essential python3-dev`)",
+    "curl-config": "it (`apt install libcurl4-openssl-dev libssl-dev`)",
+    "msgfmt": "it (`apt install gettext`)",
+}
+_NAME: Final = r"([\w.+/-]{1,80})"
+_MESSAGES: Final = (
+    rf"(?m)(?:sh|\d): {_NAME}: (?:command )?not found$",  # of a shell
+    rf"env: \W?{_NAME}\W?: No such file",  # of a script's first line
+    rf"cannot run '{_NAME}': No such file",  # of the runner
+    rf"command '{_NAME}' failed: No such file",  # of setuptools
+    rf'exec: "{_NAME}": executable file not found',  # of Go
+    rf"(?m)Error: not found: {_NAME}$",  # of node-gyp
+    r"(pg_config) executable not found",
+    r"Could not run (curl-config)",
+    r"Can't find (msgfmt)",
+)
+
+
+def missing_program(output: str) -> str:
+    """Return which program the output reports as missing and what to install, or "" if it reports none."""
+    names = [name for message in _MESSAGES for name in re.findall(message, output)]
+    for name in names:
+        if package := _PACKAGES.get(name.rpartition("-gnu-")[2]):  # Python calls x86_64-linux-gnu-gcc.
+            return f"{name} was not found: install {package} on every node"
+    return f"{names[-1]} was not found" if names else ""
