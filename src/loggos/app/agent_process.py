@@ -35,6 +35,7 @@ from loggos.fleet.api.node_checks import NodeChecks
 from loggos.fleet.api.server import FleetApiServer
 from loggos.fleet.api.sessions import SessionApi
 from loggos.fleet.api.workloads import WorkloadApi
+from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.config import API, fleet_section
 from loggos.fleet.managed.interface import Host
 from loggos.fleet.managed.launch import complete_launch
@@ -224,7 +225,8 @@ class AgentProcess(NodeChild):
 
     def task_environment(self) -> dict[str, str]:
         """Return the variables that all tasks get. On their PATH, `python` and `loggos` are the node's."""
-        path = dict.fromkeys([os.path.dirname(sys.executable), sysconfig.get_path("scripts"), *SYSTEM_PATH])
+        system = program_folders(SYSTEM_PATH, os.environ)
+        path = dict.fromkeys([os.path.dirname(sys.executable), sysconfig.get_path("scripts"), *system])
         return {
             "PATH": os.pathsep.join(path),
             "LANG": "C.UTF-8",

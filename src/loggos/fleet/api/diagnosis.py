@@ -15,6 +15,7 @@ from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.constraints import admits
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED, VOLUME_MISSING
+from loggos.fleet.runner.missing_programs import missing_program
 from loggos.fleet.table_rows import Cause, Condition, Exit, FleetNode, RolloutState, RunState, Task, TaskState
 from loggos.fleet.trials import CRASHED, healthy_ms
 from loggos.fleet.uses import WAITS_FOR, split_check
@@ -301,6 +302,8 @@ def _of_ending(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
             known = (each[1:] for each in _START_FAILURES if exit.detail.startswith(each[0]))
             kind, advice = next(known, (kind, "Correct that, then apply again."))
             what = f"It could not start on node {task.node}: {exit.detail.rstrip('.')}."
+            if kind == "missing_program" and "install" in (missing := missing_program(exit.detail)):
+                advice = f"The program {missing}."
         case Cause.OUT_OF_MEMORY:
             what = f"It ran out of memory, and was killed at its limit of {spec.resources.memory_mib:,} MiB."
             advice = "Raise `memory`, or make the program use less."
@@ -331,7 +334,8 @@ def _of_exit(spec: WorkloadSpec, task: Task, exit: Exit) -> Finding | None:
     elif exit.code < 0:
         what = f"Its command was {describe_exit_code(exit.code)}{exit.detail and ': '}{exit.detail}."
     elif exit.code == NOT_FOUND:
-        kind, what, advice = "missing_program", f"A program of its command was not found (exit code {NOT_FOUND}).", _FIND_PROGRAM
+        kind, advice = "missing_program", _FIND_PROGRAM
+        what = f"A program of its command was not found (exit code {NOT_FOUND}){exit.detail and ': '}{exit.detail}."
     elif exit.code == NOT_EXECUTABLE:
         what = f"A program of its command is not executable (exit code {NOT_EXECUTABLE})."
         advice = "Run `chmod +x` on it, or put its interpreter first in `command`."

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -21,6 +23,7 @@ _REFERENCE: Final = re.compile(
     re.ASCII,
 )
 _ARCHIVE: Final = re.compile(r"\.(tar|tgz|gz|bz2|xz|zst|oci)(:|$)")
+_REFUSAL: Final = re.compile("unauthorized|denied|authentication")
 _LOOPBACK: Final = re.compile(r"(localhost|127(\.\d+){3}|\[::1\])(:\d+)?")
 
 
@@ -76,10 +79,13 @@ def _skopeo(reference: Reference, platform: str, verb: str, *arguments: str) -> 
     if _LOOPBACK.fullmatch(reference.host):  # as in Docker, such a registry may speak plain HTTP
         command.append("--src-tls-verify=false" if verb == "copy" else "--tls-verify=false")
     timeout_s = COPY_S if verb == "copy" else INSPECT_S
-    try:
-        done = subprocess.run([*command, *arguments], input=b"", capture_output=True, timeout=timeout_s, check=False)
-    except subprocess.TimeoutExpired:
-        raise InputError(f"cannot pull {reference} within {timeout_s} s: check the connection to {reference.host}") from None
+    done = _run(reference, [*command, *arguments], timeout_s)
+    if done.returncode and _REFUSAL.search(done.stderr.decode(errors="replace")) and (store := _docker_store()):
+        with tempfile.TemporaryDirectory() as scratch:  # skopeo ignores credsStore, but asks a helper that is named for a host.
+            logins = Path(scratch, "auth.json")
+            logins.write_text(json.dumps({"credHelpers": {reference.host: store}}))
+            again = _run(reference, [*command, f"--authfile={logins}", *arguments], timeout_s)
+        done = done if b"credentials" in again.stderr else again  # A helper that fails says nothing about the image.
     if done.returncode:
         why = done.stderr.decode(errors="replace").rpartition(' msg="')[2].strip().removesuffix('"').replace('\\"', '"')
         why = why.removeprefix(f'Error parsing image name "{reference.url}": ')  # skopeo begins every failed read so
@@ -87,9 +93,28 @@ def _skopeo(reference: Reference, platform: str, verb: str, *arguments: str) -> 
     return done.stdout
 
 
+def _run(reference: Reference, command: list[str], timeout_s: float) -> subprocess.CompletedProcess[bytes]:
+    try:
+        return subprocess.run(command, input=b"", capture_output=True, timeout=timeout_s, check=False)
+    except subprocess.TimeoutExpired:
+        raise InputError(f"cannot pull {reference} within {timeout_s} s: check the connection to {reference.host}") from None
+
+
+def _docker_store() -> str:
+    """Return the credential helper in which `docker login` keeps all logins, or "" if it keeps them in its file."""
+    try:
+        settings = json.loads(Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker", "config.json").read_bytes())
+        return str(settings.get("credsStore") or "")
+    except (OSError, ValueError, AttributeError):
+        return ""
+
+
 def _remedy(why: str, reference: Reference, platform: str) -> str:
-    if re.search("unauthorized|denied|authentication", why):
-        return f"Check its name, and sign in with `skopeo login {reference.host}` or `docker login {reference.host}`"
+    if _REFUSAL.search(why):
+        advice = f"Check its name, and sign in with `skopeo login {reference.host}`"
+        if store := _docker_store():
+            return f"{advice}. Docker's credential store {store!r} gave skopeo no login that the registry accepts"
+        return f"{advice} or `docker login {reference.host}`"
     if "no image found" in why:
         return f"The nodes need an image that was built with --platform {platform}"
     return f"Check its name and tag, and that this machine reaches {reference.host}"

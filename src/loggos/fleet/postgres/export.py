@@ -67,6 +67,8 @@ def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
 
 def client_differences(prefix: str, client: WorkloadSpec) -> Iterator[tuple[str, str]]:
     """Yield what a workload that uses the database lacks there."""
-    name = f"{prefix}_CA_FILE"
-    if any(name in REFERENCE.findall(value) for _, value in client.environment):
+    referenced = {name for _, value in client.environment for name in REFERENCE.findall(value)}
+    if (name := f"{prefix}_TLS_MODE") in referenced:
+        yield "env", f"{name} is not set: write verify-full in its place"
+    if (name := f"{prefix}_CA_FILE") in referenced:
         yield "env", f"{name} is not set: mount ca.crt from the Secret that CloudNativePG names CLUSTER-ca, and use its path"

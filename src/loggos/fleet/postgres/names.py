@@ -51,4 +51,5 @@ def member_name(replica: int) -> str:
 def login_variables(prefix: str, url: str, password: str, authority: str, *, is_only: bool, user: str = OWNER) -> dict[str, str]:
     """Return what a workload gets for a database besides its address. Many programs cannot take libpq's URL, only its parts."""
     parts = {"URL": url, "USER": user, "PASSWORD": password, "NAME": DATABASE, "CA_FILE": authority}
+    parts["TLS_MODE"] = "verify-full" if "sslmode=" in url else "disable"  # not SSLMODE, which many programs already read
     return {f"{prefix}_{part}": value for part, value in parts.items()} | ({"DATABASE_URL": url} if is_only else {})
