@@ -242,6 +242,8 @@ class WorkloadSpec(Record, frozen=True):
     database_roles: Pairs = ()  # that a database has besides its owner, each with its access
     used_roles: Pairs = ()  # the databases among `uses` to which it signs in as such a role, each with that role
     surge: int = 0  # how many replicas a rollout replaces at a time; 0 is one
+    asset_folders: tuple[str, ...] = ()  # whose files a replica also gets from earlier releases, instead of the hashed ones
+    drops_assets: bool = False  # a replica gets no files of earlier releases
     drill_query: str = ""  # that the restored copy of a database must pass
 
     def has_volume(self, name: str) -> bool:

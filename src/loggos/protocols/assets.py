@@ -1,7 +1,7 @@
 """Recognises the assets of a web page by their names, for the proxy and for a replica's folder (docs/decisions/0107).
 
-A bundler puts a hash of a file's content into its name. A hash in hexadecimal is easy to tell from a word. One of eight letters and
-digits, as Vite, Rollup and esbuild write it, sometimes is not: `index-abcdefgh.js` looks like `user-settings.js`.
+A bundler puts a hash of a file's content into its name. A hash in hexadecimal is easy to tell from a word. One of eight
+letters and digits, as Vite, Rollup and esbuild write it, sometimes is not: `index-abcdefgh.js` looks like `user-settings.js`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _ASSET: Final = re.compile(rf"\.(?:{_TYPES}){_VARIANTS}\Z", re.IGNORECASE)
 _HEXADECIMAL: Final = re.compile(r"(?:\A|[._~-])(?=[0-9]*[a-f])[0-9a-f]{8,}[._]")  # digits alone may be a date
 _OF_DJANGO: Final = re.compile(rf"\.[0-9a-f]{{12}}\.(?:{_TYPES}|json|html|txt|xml|pdf){_VARIANTS}\Z")
 _SHORT: Final = re.compile(rf"(?:\A|[.-])([A-Za-z0-9_-]{{8}}|[0-9]{{9,}})(?:\.chunk|\.bundle|\.min)?\.(?:{_TYPES}){_VARIANTS}\Z")
-_WORDS: Final = re.compile(r"(?:[_-]?(?:[A-Za-z][a-z]{2,}+|[0-9]++)|(?:\A|[_-])[a-z][a-z0-9]?(?![^_-]))+")
+_WORDS: Final = re.compile(r"(?:[_-]?(?:[A-Za-z][a-z]{2,}|[0-9]+)|(?:\A|[_-])[a-z][a-z0-9]?(?![^_-]))+")
 # Next.js, SvelteKit and Astro keep only hashed files here, and in some of them the hash is in a folder's name.
 _IMMUTABLE: Final = re.compile(r"(?:\A|/)(?:[._]next/static|_app/immutable|_astro)/")
 

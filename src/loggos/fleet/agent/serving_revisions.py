@@ -1,13 +1,18 @@
-"""Orders the revisions that serve an application's visitors at the same time, for the proxy (balance/proxy/rollout.py)."""
+"""Which revisions of an application's service its visitors may have seen: for the proxy, and for a replica's assets."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.table_rows import TaskState, Workload
+from loggos.fleet.applications import ReleaseState
+from loggos.fleet.table_rows import Task, TaskState, Workload
+from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.tables import FleetTables
+
+ASSETS_MS: Final = 24 * 3_600_000  # after a release's end, within which a replica that starts gets its assets
+DISK_SHARE: Final = 10  # they may take one part in so many of a replica's `disk`
 
 
 def serving_revisions(tables: FleetTables, workload: Workload) -> dict[int, int]:
@@ -23,3 +28,37 @@ def serving_revisions(tables: FleetTables, workload: Workload) -> dict[int, int]
     rows = [tables.revisions[workload.name, number] for number in dict.fromkeys(task.revision for task in tasks)]
     counted = {row.number: next(each.number for each in rows if row.stands_for(each)) for row in reversed(rows)}
     return counted if len(set(counted.values())) > 1 else {}
+
+
+def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, object]:
+    """Return the options of fleet/code/assets.py's `carry_assets` for a task, or none if it gets no assets."""
+    spec = tables.spec_of(task)
+    if not spec.application or spec.drops_assets or all(split_route(route).port for route in spec.routes):
+        return {}
+    revisions: dict[object, int] = {(spec.code, task.revision if spec.build else 0): task.revision}  # by what gives equal files
+    for number in _recent_revisions(tables, task.workload, spec.application, wall_ms):
+        other = tables.revisions[task.workload, number].spec
+        if other.code is not None:
+            revisions.setdefault((other.code, number if other.build else 0), number)
+        if other.drops_assets:  # what it has withdrawn must not return
+            break
+    if len(revisions) == 1:
+        return {}
+    disk_bytes = spec.resources.disk_mib << 20
+    limit = {"bytes_max": disk_bytes // DISK_SHARE} if disk_bytes else {}
+    return {"revisions": list(revisions.values())[1:], "folders": spec.asset_folders, **limit}
+
+
+def _recent_revisions(tables: FleetTables, workload: str, application: str, wall_ms: int) -> list[int]:
+    """Return a workload's revisions in the releases that may have served within ASSETS_MS, beginning with the latest."""
+    revisions = []
+    replaced_ms = wall_ms  # when the next release that succeeded was done
+    for release in reversed(tables.releases_of(application)):
+        number = dict(release.members).get(workload)
+        has_failed = release.state is ReleaseState.FAILED
+        has_rolled = bool(release.fallback) if has_failed and release.run else release.state >= ReleaseState.ROLLING
+        if number and has_rolled and wall_ms - (release.ended_wall_ms if has_failed else replaced_ms) <= ASSETS_MS:
+            revisions.append(number)
+        if release.state is ReleaseState.DONE:
+            replaced_ms = release.ended_wall_ms
+    return revisions

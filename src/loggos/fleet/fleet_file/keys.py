@@ -10,6 +10,7 @@ from loggos.fleet.bounds import COUNT_MAX, GPUS_MAX
 from loggos.fleet.buckets import bucket_problem, bucket_url_problem
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_used_roles, read_uses
+from loggos.fleet.fleet_file.assets import assets_words, read_assets
 from loggos.fleet.fleet_file.autoscale import autoscale_words, read_autoscale
 from loggos.fleet.fleet_file.environment import read_environment, read_secrets
 from loggos.fleet.fleet_file.key import Heir, Key, key_table, pick, seconds
@@ -223,6 +224,8 @@ SERVICE_KEYS: Final = key_table(
     Key("request_timeout", "silence_ms", values.parse_timeout, shown="request timeout", export=_IN_INGRESS),
     Key("buffer_uploads", "streams_uploads", lambda value: not parse_flag(value), shown={"uploads": "not buffered"},
         export=_IN_INGRESS),
+    Key("assets", "asset_folders", read=read_assets, level=RELEASES_LEVEL, further_fields={"drops_assets": RELEASES_LEVEL},
+        shown={"earlier assets": assets_words}, export="keep the assets of earlier releases in a bucket or on a CDN"),
     Key("image_port", "image_port", read=_read_image_port, shown="image port", heir=Heir.SPARE),
     Key("volumes", "volumes", read=lambda section, _: read_volumes(section),
         further_fields={"volumes.backup_paths": CAPACITY_LEVEL},

@@ -1,0 +1,42 @@
+"""Reads the key `assets`, which says what a replica gets from earlier releases."""
+
+from __future__ import annotations
+
+from pathlib import PurePosixPath
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.fleet.fleet_file.section import Section
+from loggos.fleet.fleet_file.values import each, parse_text, shown
+from loggos.fleet.workloads import WorkloadSpec
+
+FOLDERS_MAX: Final = 16
+
+
+def read_assets(section: Section, spec: WorkloadSpec) -> dict[str, object]:
+    """Return the fields of the key. Raises InputError."""
+    if "assets" in section and not spec.routes:
+        raise section.error("assets", "only a service with a route serves assets: add route, or remove assets")
+    value = section.get("assets", _parse_assets, True)
+    return {"drops_assets": not value, "asset_folders": value if isinstance(value, tuple) else ()}
+
+
+def _parse_assets(value: object) -> bool | tuple[str, ...]:
+    if isinstance(value, bool):
+        return value
+    folders = each(_parse_folder)(value)
+    if len(folders) > FOLDERS_MAX:
+        raise InputError(f"names more than {FOLDERS_MAX} folders: name one that contains them")
+    return tuple(sorted(set(folders)))
+
+
+def _parse_folder(value: object) -> str:
+    path = PurePosixPath(parse_text(value))
+    if path.is_absolute() or not path.parts or ".." in path.parts:
+        raise InputError(f'{shown(value)} is not a folder within the code: write one such as "dist/assets", or false')
+    return str(path)
+
+
+def assets_words(spec: WorkloadSpec) -> str:
+    """Return the key's value for `fleet show`."""
+    return "none" if spec.drops_assets else ", ".join(spec.asset_folders)
