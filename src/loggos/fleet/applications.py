@@ -6,8 +6,11 @@ import re
 from enum import IntEnum
 from typing import Final
 
+import msgspec
+
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
+from loggos.fleet.choices.rows import Maintenance, Pages
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.workloads import RELEASE, QueueSpec, WorkloadSpec, scoped
 
@@ -90,6 +93,7 @@ class Application(Record, frozen=True):
     is_removed: bool = False  # its rows are dropped once its workloads are gone
     resumed_by: int = 0  # the first release after a stop, until one is done or reverts. Till then, workloads may be left stopped
     environment: Environment | None = None
+    maintenance: Maintenance | None = None
 
     @property
     def is_preview(self) -> bool:
@@ -126,7 +130,7 @@ class AppRelease(Record, frozen=True):
     user: str = ""
     wall_ms: int = 0
     state: ReleaseState = ReleaseState.WAITING
-    is_applied: bool = False  # from a file, so it also resumes workloads, resets their counts and runs one-off tasks
+    is_applied: bool = False  # from a file, so it also runs one-off tasks, and undoes stops and counts unless it `keeps` them
     changed: tuple[str, ...] = ()
     started: tuple[str, ...] = ()  # the services that got their revisions early, because its command uses them
     run: int = 0  # of its release command
@@ -138,6 +142,9 @@ class AppRelease(Record, frozen=True):
     failed_workload: str = ""
     ended_wall_ms: int = 0
     commit: GitCommit | None = None
+    keeps: tuple[str, ...] = ()  # the schedules, and the services whose counts its file does not name
+    starts: int = 0  # the release that `loggos fleet start` starts with it
+    pages: Pages | None = None
 
 
 class Project(Record, frozen=True):
@@ -170,6 +177,13 @@ class Deploy(Command, frozen=True, tag=50):
     environment: Environment | None = None
     copies: tuple[tuple[str, bytes], ...] = ()  # the sealed secrets that a preview gets; an empty one is removed
     reason: str = ""  # of the release, unless that is "apply"
+    keeps: tuple[str, ...] = ()
+    pages: Pages | None = None
+
+    def encoded(self) -> bytes:
+        """Return the command without the fields after `owners_term` unless one is set, since level 6 rejects a longer array."""
+        known = (self.specs, self.queues, self.user, self.project, self.owners_term)
+        return msgspec.msgpack.encode((self.__struct_config__.tag, *known)) if self == Deploy(*known) else super().encoded()
 
 
 class RevertApplication(Command, frozen=True, tag=51):

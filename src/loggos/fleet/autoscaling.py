@@ -18,12 +18,12 @@ from collections.abc import Collection, Mapping, Sequence
 from math import ceil
 from typing import Final, NamedTuple
 
+from loggos.fleet.choices.rules import AUTOSCALER
 from loggos.fleet.commands import Scale
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.table_rows import RolloutState, Task, TaskState, Workload
 from loggos.fleet.workloads import Autoscale, Pairs, Signal
 
-USER: Final = "autoscaler"  # in a workload's history
 DOWN_AFTER_MS: Final = 300_000  # the default window
 
 
@@ -139,7 +139,7 @@ class ScalingWindow:
         }
         if wanted < replicas:
             inputs["highest"] = f"{highest} in {window_s:g} s"
-        return Scale(workload.name, wanted, USER, workload.term, tuple(sorted(inputs.items())))
+        return Scale(workload.name, wanted, AUTOSCALER, workload.term, tuple(sorted(inputs.items())))
 
     def _note(self, now_s: float, count: int) -> None:
         while self._needed and self._needed[-1][1] <= count:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from loggos.fleet.applications import is_released, scope_of
 from loggos.fleet.managed.registry import is_database
-from loggos.fleet.release_rules import command_of, needs_command, specs_of
+from loggos.fleet.release_rules import due_command, specs_of
 from loggos.fleet.table_rows import RolloutState, Task, TaskState
 from loggos.fleet.uses import variable_prefix
 from loggos.fleet.workloads import Kind, WorkloadSpec
@@ -93,8 +93,8 @@ def leaving_users(tables: FleetTables, replica: Task) -> list[Task]:
 
 
 def _used_by_command(tables: FleetTables, release: AppRelease) -> tuple[str, ...]:
-    command = command_of(tables, release)
-    return command.uses if command is not None and needs_command(tables, command) else ()
+    command = due_command(tables, release)
+    return command.uses if command is not None else ()
 
 
 def needed_by_command(tables: FleetTables, release: AppRelease) -> set[str]:

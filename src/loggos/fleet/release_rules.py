@@ -12,9 +12,23 @@ from loggos.fleet.applications import INSTALLER_PREFIX, VARIABLE, Application, A
 from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.table_rows import RunState, Task
 from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, Kind, SecretRef, WorkloadSpec, scoped
 
 _SEEN_BY_COMMAND: Final = attrgetter("command", "code", "image", "build", "environment", "secrets", "roles", "uses")
+
+
+def allowed_replicas(spec: WorkloadSpec, replicas: int) -> int:
+    """Return the number of replicas nearest to `replicas` that a specification allows."""
+    if spec.kind is Kind.TASK or spec.is_on_every_node:
+        return 0
+    if spec.autoscale is not None:
+        return min(max(replicas, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
+    return min(replicas, 1) if spec.is_exclusive else replicas
+
+
+def declared_replicas(spec: WorkloadSpec) -> int:
+    """Return the number of replicas with which a specification starts."""
+    return allowed_replicas(spec, 1 if spec.is_exclusive else spec.count)
 
 
 def specs_of(tables: FleetTables, release: AppRelease) -> list[WorkloadSpec]:
@@ -40,6 +54,12 @@ def needs_command(tables: FleetTables, command: WorkloadSpec) -> bool:
         proven.append(last)
     earlier = (command_of(tables, each) for each in proven if not each.is_withdrawn)
     return all(_SEEN_BY_COMMAND(each) != _SEEN_BY_COMMAND(command) for each in earlier if each)
+
+
+def due_command(tables: FleetTables, release: AppRelease) -> WorkloadSpec | None:
+    """Return the specification of a release's command if that has to run. The start of a stopped application runs none."""
+    command = None if release.starts else command_of(tables, release)
+    return command if command is not None and needs_command(tables, command) else None
 
 
 def commit_of_task(tables: FleetTables, task: Task, spec: WorkloadSpec) -> str:
@@ -69,7 +89,7 @@ def revert_target(tables: FleetTables, application: Application) -> int:
     if latest.number != application.good:
         return application.good
     sound = (each for each in earlier if each.state is ReleaseState.DONE and not each.is_withdrawn)
-    return max((each.number for each in sound if each.members != latest.members), default=0)
+    return max((each.number for each in sound if (each.members, each.pages) != (latest.members, latest.pages)), default=0)
 
 
 def left_out(tables: FleetTables, application: str, names: Iterable[str]) -> list[str]:

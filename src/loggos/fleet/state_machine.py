@@ -25,6 +25,7 @@ from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import applications, commands
 from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_MS_MAX
+from loggos.fleet.choices.rows import Resume, SetMaintenance, StartApplication
 from loggos.fleet.controller import commands as decisions
 from loggos.fleet.handlers.environments import EnvironmentHandlers
 from loggos.fleet.handlers.measurements import MeasurementHandlers
@@ -94,6 +95,9 @@ class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandle
                 applications.ChangeSecrets: self._change_secrets,
                 applications.AdvanceRelease: self._advance_release,
                 applications.DropApplication: self._drop_application,
+                StartApplication: self._start_application,
+                Resume: self._resume,
+                SetMaintenance: self._set_maintenance,
                 DestroyApplication: self._destroy_application,
                 ReportDestruction: self._report_destruction,
             }

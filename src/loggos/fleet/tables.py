@@ -17,6 +17,7 @@ from loggos.base.state_machine import Command, CommandHandler, CommandRejectedEr
 from loggos.base.table import Table
 from loggos.fleet.applications import Application, AppRelease, Owner, prefix_of, scope_of
 from loggos.fleet.bounds import CHANGES_KEPT, LIST_ITEMS_MAX, clipped
+from loggos.fleet.choices.rows import Choice, Page
 from loggos.fleet.commands import CONDITIONS_LEVEL
 from loggos.fleet.holdings import Holdings
 from loggos.fleet.measure.results import Measurement, Measuring
@@ -64,6 +65,8 @@ class FleetTables(TableStateMachine):
         self.measuring: Table[str, Measuring] = Table(Measuring, lambda row: row.service)
         self.rotations: Table[str, Rotation] = Table(Rotation, lambda row: row.name)
         self.destructions: Table[str, Destruction] = Table(Destruction, lambda row: row.name)
+        self.choices: Table[tuple[str, bool], Choice] = Table(Choice, lambda row: (row.workload, row.is_stop))
+        self.pages: Table[str, Page] = Table(Page, lambda row: row.digest)
 
         self.tasks_by_workload = self.tasks.group(lambda task: task.workload)
         self.tasks_by_state = self.tasks.group(lambda task: task.state)
@@ -87,7 +90,7 @@ class FleetTables(TableStateMachine):
 
         public = (self.nodes, self.workloads, self.revisions, self.runs, self.tasks, self.queues, self.secrets, self.changes)
         of_applications = (self.applications, self.releases, self.owners)
-        later = (self.volumes, self.measurements, self.measuring, self.rotations, self.destructions)
+        later = (self.volumes, self.measurements, self.measuring, self.rotations, self.destructions, self.choices, self.pages)
         super().__init__((*public, self.marks, self.last_ids, self.rehearsals, *of_applications, *later), handlers)
 
     # --- reading -------------------------------------------------------------------------------------------------------------

@@ -10,12 +10,12 @@ import msgspec
 
 from loggos.fleet.api.calls import FleetRight, Routes, allows, require
 from loggos.fleet.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.impact.inputs import ClusterState, Member
 from loggos.fleet.managed.registry import BUILT_IN, built_in
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
+from loggos.fleet.release_rules import declared_replicas
 from loggos.fleet.validation import queue_problem, spec_problem
 from loggos.fleet.workloads import QueueSpec, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route

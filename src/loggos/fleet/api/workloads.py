@@ -40,14 +40,13 @@ from loggos.fleet.applications import (
 from loggos.fleet.bounds import APPLY_SPECS_MAX
 from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.levels import needed_level
-from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.projects import is_same_project, merged
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
-from loggos.fleet.release_rules import left_out, needs_command, owned_names, owners_term
+from loggos.fleet.release_rules import declared_replicas, left_out, needs_command, owned_names, owners_term
 from loggos.fleet.route_owners import site_owners
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.table_rows import Workload
@@ -227,7 +226,7 @@ class WorkloadApi:
                 raise
             key = "" if error.workload in BUILT_IN and error.key == "secrets" else error.key  # other keys name its secrets
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
-        submission = self._outlook(stored, user, command.commit)
+        submission = self._outlook(stored, command)
         given = stored[: len(specs)]
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}
@@ -272,8 +271,8 @@ class WorkloadApi:
                 refusals.append(Refusal(workload, "", f"{what} belongs to another project, {owner.project.label}: {advice}"))
         return project, refusals
 
-    def _outlook(self, specs: list[WorkloadSpec], user: str, commit: GitCommit | None) -> Submission:
-        machine = self._context.machine
+    def _outlook(self, specs: list[WorkloadSpec], command: Deploy) -> Submission:
+        machine, user = self._context.machine, command.user
         applied = tuple(self._predict(spec, user) for spec in specs)
         if not (application := machine.released_application(specs)):
             return Submission(applied)
@@ -281,7 +280,7 @@ class WorkloadApi:
         return Submission(
             applied,
             application=application,
-            release=machine.repeated_release(application, own, user, commit) or machine.next_release(application),
+            release=machine.repeated_release(application, own, command) or machine.next_release(application),
             runs_command=any(is_release_command(spec) and needs_command(machine, spec) for spec in own),
             removed=tuple(left_out(machine, application, (spec.name for spec in own))),
         )

@@ -28,7 +28,7 @@ from loggos.base.state_machine import Command
 from loggos.fleet.applications import AdvanceRelease, Application, AppRelease, DropApplication, ReleaseState
 from loggos.fleet.controller.step import describe_exit
 from loggos.fleet.dependencies import awaited_services, members_to_start
-from loggos.fleet.release_rules import command_of, is_command_busy, needs_command
+from loggos.fleet.release_rules import due_command, is_command_busy
 from loggos.fleet.table_rows import RolloutState, RunState, Workload
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.trials import CRASHED, can_fail_release
@@ -61,8 +61,7 @@ def _waiting(tables: FleetTables, release: AppRelease) -> Transition | None:
         return Transition(ReleaseState.WAITING)
     if awaited := awaited_services(tables, release):
         return _failed_wait(tables, release, awaited)
-    command = command_of(tables, release)
-    if command is None or not needs_command(tables, command):
+    if due_command(tables, release) is None:
         return Transition(ReleaseState.ROLLING)
     # A superseded release's command may still run, and two migrations must never overlap.
     return None if is_command_busy(tables, release.application) else Transition(ReleaseState.PREPARING)

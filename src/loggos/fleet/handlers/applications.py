@@ -16,7 +16,6 @@ from loggos.fleet.applications import (
     AppRelease,
     Deploy,
     DropApplication,
-    GitCommit,
     Owner,
     ReleaseState,
     RevertApplication,
@@ -27,19 +26,21 @@ from loggos.fleet.applications import (
     scope_of,
 )
 from loggos.fleet.bounds import APPLICATIONS_MAX, PROJECT_BYTES_MAX
+from loggos.fleet.choices.rules import is_as_applied, page_digests
 from loggos.fleet.commands import Apply, Stop
-from loggos.fleet.handlers.revisions import declared_replicas
+from loggos.fleet.handlers.choices import ChoiceHandlers
 from loggos.fleet.handlers.secrets import SecretHandlers
 from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of
+from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import WorkloadSpec
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{0,64}")
 
 
-class ApplicationHandlers(SecretHandlers):
+class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
     """A deployment only adds a release. The controller takes it from there."""
 
     def _deploy(self, command: Deploy, index: Index, stamps: Stamps) -> int:
@@ -58,13 +59,14 @@ class ApplicationHandlers(SecretHandlers):
         if not name:
             return 0
         own = [spec for spec in specs if is_released(spec)]
-        if number := self.repeated_release(name, own, command.user, command.commit):
+        if number := self.repeated_release(name, own, command):
             return number
         if name not in self.applications:
             self.applications.put(Application(name))
         members = self._stored_members(((spec, command.user) for spec in own), stamps, command.commit)
         draft = AppRelease(name, 0, members, command.reason or "apply", command.user, is_applied=True, commit=command.commit)
-        return self._add_release(draft, index, stamps)
+        keeps = tuple(member for member, _ in members if member in command.keeps)
+        return self._add_release(replace(draft, keeps=keeps, pages=self._store_pages(command.pages)), index, stamps)
 
     def released_application(self, specs: Sequence[WorkloadSpec]) -> str:
         """Return the application of which `specs` are a release, or "". Temporary tasks alone only run in an application.
@@ -89,6 +91,7 @@ class ApplicationHandlers(SecretHandlers):
         digest = command.commit.digest if command.commit else ""
         if len(msgspec.msgpack.encode(command.commit)) > PROJECT_BYTES_MAX or not _COMMIT.fullmatch(digest):
             raise CommandRejectedError("the git commit of the release is too long, or has no valid digest")
+        self._check_pages(command.pages)
         self._check_proxy_secrets(specs, name)
         if not name:
             return specs
@@ -114,26 +117,21 @@ class ApplicationHandlers(SecretHandlers):
                 advice = f"set it as {secret.name.replace('.', '-')}, apply [proxy] with that name, and remove {secret.name}"
                 raise RejectedKeyError((given or specs[0]).name, "", f"{what}: {advice}")
 
-    def repeated_release(self, name: str, specs: Sequence[WorkloadSpec], user: str, commit: GitCommit | None) -> int:
+    def repeated_release(self, name: str, specs: Sequence[WorkloadSpec], command: Deploy) -> int:
         """Return the latest release if applying `specs` would only repeat it, or 0."""
         application = self.applications.get(name)
         if application is None or application.is_stopped:
             return 0
         latest = self.releases_of(application.name)[-1]
-        if dict(latest.members) != {spec.name: self.reusable_revision(spec, user) for spec in specs}:
+        if dict(latest.members) != {spec.name: self.reusable_revision(spec, command.user) for spec in specs}:
             return 0
-        if commit not in (None, latest.commit):
+        if command.commit not in (None, latest.commit) or page_digests(command.pages) != latest.pages:
             return 0
         if latest.number == application.pending:
-            return latest.number if latest.is_applied else 0
+            return latest.number if latest.is_applied and set(latest.keeps) == set(command.keeps) else 0
         is_sound = latest.state in (ReleaseState.ROLLING, ReleaseState.DONE)
-        return latest.number if is_sound and all(is_release_command(spec) or self._is_as_applied(spec) for spec in specs) else 0
-
-    def _is_as_applied(self, spec: WorkloadSpec) -> bool:
-        workload = self.workloads.get(spec.name)
-        if workload is None or workload.is_stopped or workload.failed:
-            return False
-        return spec.autoscale is not None or workload.replicas == declared_replicas(spec)
+        is_same = all(is_release_command(spec) or is_as_applied(self, spec, command.keeps) for spec in specs)
+        return latest.number if is_sound and is_same else 0
 
     def _revert_application(self, command: RevertApplication, index: Index, stamps: Stamps) -> int:
         name = command.name
@@ -144,14 +142,14 @@ class ApplicationHandlers(SecretHandlers):
         secrets = self._restore_secrets(target)
         reason = f"revert to release {target.number}" + (f", also of {', '.join(secrets)}" if secrets else "")
         draft = AppRelease(name, 0, target.members, reason, command.user, restores=target.number, commit=target.commit)
-        number = self._add_release(replace(draft, commands_since=target.commands_since), index, stamps)
+        number = self._add_release(replace(draft, commands_since=target.commands_since, pages=target.pages), index, stamps)
         self.releases.put(self._roll(replace(self.releases[name, number], state=ReleaseState.ROLLING), index, stamps))
         return number
 
     def checked_revert(self, name: str, number: int) -> AppRelease:
         """Return the release to which an application would revert, or raise CommandRejectedError. This changes nothing."""
         if self._require_application(name).is_stopped:
-            raise CommandRejectedError(f"{name} is stopped: apply it again first")
+            raise CommandRejectedError(f"{name} is stopped: run `loggos fleet start {name}` first")
         target = self.releases.get((name, number))
         if target is None or target.state is not ReleaseState.DONE:
             wanted = f"release {number}" if number else "earlier release"
@@ -178,10 +176,12 @@ class ApplicationHandlers(SecretHandlers):
         self._require_unreceived(secrets)
         for secret in secrets:
             self._select_secret(secret, 0)
+        self._store_choices(name, stamps)
         for number in application.pending, application.current:
             self._abandon(name, number, ReleaseState.STOPPED, stamps)
+        what = "stopped with its application" if stamps.level >= RELEASES_LEVEL else "stopped"
         for workload in self.workloads_of(name):
-            self._stop(Stop(workload.name, is_removed, command.user), index, stamps)
+            self._stop_once(Stop(workload.name, is_removed, command.user), what, index, stamps)
         self._update_application(name, index, pending=0, is_stopped=True, is_removed=is_removed)
         return 0
 
@@ -190,6 +190,7 @@ class ApplicationHandlers(SecretHandlers):
         if not self._require_application(name, command.term).is_removed or self.workloads_of(name):
             raise CommandRejectedError(f"{name} still has workloads")
         self._drop_releases(name, self.releases_of(name))
+        self._drop_outdated_choices(name, ())
         self.applications.drop(name)
         self._disown(prefix_of(name))
         return 0

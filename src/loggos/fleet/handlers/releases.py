@@ -16,20 +16,18 @@ from loggos.fleet.applications import (
     Members,
     ReleaseState,
     is_release_command,
+    scope_of,
 )
 from loggos.fleet.bounds import RELEASES_KEPT, clipped
+from loggos.fleet.choices.rules import choices_of, is_lasting, kept_choices
 from loggos.fleet.commands import Apply
 from loggos.fleet.dependencies import members_to_start, needed_by_command
-from loggos.fleet.handlers.revisions import declared_replicas
 from loggos.fleet.handlers.workloads import WorkloadHandlers
-from loggos.fleet.release_rules import intended_release, is_command_busy, left_out, specs_of
+from loggos.fleet.release_rules import declared_replicas, intended_release, is_command_busy, left_out, specs_of
 from loggos.fleet.route_owners import route_conflicts
+from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.table_rows import RunState, Workload
 from loggos.fleet.workloads import RELEASE, Kind, WorkloadSpec, scoped
-
-
-def _is_lasting(spec: WorkloadSpec) -> bool:
-    return spec.kind is Kind.SERVICE or bool(spec.cron)
 
 
 class ReleaseHandlers(WorkloadHandlers):
@@ -88,6 +86,7 @@ class ReleaseHandlers(WorkloadHandlers):
         """Number a release, and make it the pending one."""
         name = draft.application
         application = self.applications[name]
+        self._store_choices(name, stamps)
         self._abandon(name, application.pending, ReleaseState.SUPERSEDED, stamps)
         command = scoped(name, RELEASE)
         for run in self.active_runs_of(command):
@@ -106,6 +105,19 @@ class ReleaseHandlers(WorkloadHandlers):
         self._drop_releases(name, [each for each in old if each.number not in (application.good, application.current)])
         return number
 
+    def _store_choices(self, name: str, stamps: Stamps) -> None:
+        """Give the choices from below RELEASES_LEVEL their rows, while the history still has them."""
+        for workload in self.workloads_of(name) if stamps.level >= RELEASES_LEVEL else ():
+            for choice in choices_of(self, workload):
+                self.choices.put(choice)
+
+    def _drop_outdated_choices(self, name: str, members: Members) -> None:
+        """Drop the counts that a release has overridden, and the choices about workloads that are gone for good."""
+        lasting = {*dict(members), *(each.name for each in self.workloads_of(name) if not each.is_removed)}
+        for choice in [each for each in self.choices if scope_of(each.workload) == name]:
+            if choice.is_overridden or choice.workload not in lasting:
+                self._drop_choice(choice.workload, is_stop=choice.is_stop)
+
     def _abandon(self, name: str, number: int, state: ReleaseState, stamps: Stamps) -> None:
         release = self.releases.get((name, number))
         if release is not None and release.state < ReleaseState.DONE:
@@ -117,6 +129,10 @@ class ReleaseHandlers(WorkloadHandlers):
         for member in sorted({member for release in dropped for member, _ in release.members}):
             self._trim_revisions(member)
         self._trim_secrets({secret for secret, _ in self.secrets_by_scope.of(name)})
+        if any(release.pages for release in dropped):
+            needed = {digest for each in self.releases if each.pages for digest in (each.pages.maintenance, each.pages.error)}
+            for digest in sorted(set(self.pages.keys()) - needed):
+                self.pages.drop(digest)
 
     # --- transitions ---------------------------------------------------------------------------------------------------------
 
@@ -175,13 +191,16 @@ class ReleaseHandlers(WorkloadHandlers):
             if is_release_command(spec):
                 self._switch(name, number, release, index, stamps, resumes=False)
             else:
-                self._take_revision(name, number, release, index, stamps, resumes=_is_lasting(spec) and name not in known)
+                self._take_revision(name, number, release, index, stamps, resumes=is_lasting(spec) and name not in known)
         self._update_application(application.name, index, pending=0, current=release.number)
         return release
 
     def _take_revision(self, name: str, number: int, release: AppRelease, index: Index, stamps: Stamps, *, resumes: bool) -> None:
-        if release.is_applied:
-            spec = self.revisions[name, number].spec
+        spec = self.revisions[name, number].spec
+        kept = kept_choices(self, spec, release.keeps)
+        if release.is_applied and not any(each.is_stop for each in kept):
+            if (count := self.choices.get((name, False))) and count not in kept:
+                self.choices.put(replace(count, is_overridden=True))
             self._apply_revision(spec, self._equivalent_revision(name, number), release.user, index, stamps)
         else:
             self._switch(name, number, release, index, stamps, resumes=resumes)
@@ -189,6 +208,7 @@ class ReleaseHandlers(WorkloadHandlers):
     def _switch(self, name: str, number: int, release: AppRelease, index: Index, stamps: Stamps, *, resumes: bool) -> None:
         """Give a workload a revision without starting a run. It stays stopped or removed unless it `resumes`."""
         workload = self.workloads.get(name)
+        resumes = resumes and (name, True) not in self.choices
         if workload is None and not resumes:
             return
         number = self._equivalent_revision(name, number)
@@ -210,10 +230,14 @@ class ReleaseHandlers(WorkloadHandlers):
             workload = self.workloads.get(name)
             spec = self.revisions[name, number].spec
             if workload is not None and self.spec_of(workload).kind is spec.kind:
-                self._switch(name, number, release, index, stamps, resumes=resumes and _is_lasting(spec))
+                if count := self.choices.get((name, False)):
+                    self.choices.put(replace(count, is_overridden=False))
+                self._switch(name, number, release, index, stamps, resumes=resumes and is_lasting(spec))
                 # A service that had finished must not return to the failed release if its revert fails too.
                 workload = self.workloads[name]
-                self.workloads.put(replace(workload, stable=workload.revision))
+                replicas = self._chosen_replicas(spec, workload.replicas)
+                term = workload.term if replicas == workload.replicas else int(index)
+                self.workloads.put(replace(workload, stable=workload.revision, replicas=replicas, term=term))
                 restored.append(name)
         self._stop_others(release, restored, index, stamps)
         self._update_application(application.name, index, resumed_by=0)
@@ -221,6 +245,7 @@ class ReleaseHandlers(WorkloadHandlers):
 
     def _finish_release(self, release: AppRelease, index: Index, stamps: Stamps) -> AppRelease:
         self._stop_others(release, dict(release.members), index, stamps)
+        self._drop_outdated_choices(release.application, release.members)
         self._update_application(release.application, index, good=release.number, resumed_by=0)
         return replace(release, failure="", failed_workload="", ended_wall_ms=stamps.wall_ms)
 

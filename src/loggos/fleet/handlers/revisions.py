@@ -8,24 +8,12 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.fleet.bounds import REVISIONS_KEPT, clipped
+from loggos.fleet.choices.rules import can_have
 from loggos.fleet.commands import CONDITIONS_LEVEL
+from loggos.fleet.release_rules import allowed_replicas, declared_replicas
 from loggos.fleet.table_rows import Revision, RolloutState, Run, RunState, Workload
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import Kind, WorkloadSpec
-
-
-def allowed_replicas(spec: WorkloadSpec, replicas: int) -> int:
-    """Return the number of replicas nearest to `replicas` that a specification allows."""
-    if spec.kind is Kind.TASK or spec.is_on_every_node:
-        return 0
-    if spec.autoscale is not None:
-        return min(max(replicas, spec.autoscale.replicas_min), spec.autoscale.replicas_max)
-    return min(replicas, 1) if spec.is_exclusive else replicas
-
-
-def declared_replicas(spec: WorkloadSpec) -> int:
-    """Return the number of replicas with which a specification starts."""
-    return allowed_replicas(spec, 1 if spec.is_exclusive else spec.count)
 
 
 class RevisionSteps(FleetTables):
@@ -66,6 +54,15 @@ class RevisionSteps(FleetTables):
         if name in self.owners and not self.has_volumes(name):
             self.owners.drop(name)
 
+    def _chosen_replicas(self, spec: WorkloadSpec, otherwise: int) -> int:
+        """Return the count that an operator chose for a service of an application, if it holds for this specification."""
+        choice = self.choices.get((spec.name, False))
+        return choice.replicas if choice and not choice.is_overridden and can_have(spec, choice.replicas) else otherwise
+
+    def _drop_choice(self, name: str, *, is_stop: bool) -> None:
+        if (name, is_stop) in self.choices:
+            self.choices.drop((name, is_stop))
+
     def _moved_to(self, workload: Workload, number: int, index: Index, stamps: Stamps) -> Workload:
         """Return the row of a workload at the start of a rollout of a revision. A count that was scaled stays if it can."""
         before = self.spec_of(workload)
@@ -81,7 +78,7 @@ class RevisionSteps(FleetTables):
             workload,
             revision=number,
             term=int(index),
-            replicas=allowed_replicas(spec, replicas) if keeps_count else declared_replicas(spec),
+            replicas=self._chosen_replicas(spec, allowed_replicas(spec, replicas) if keeps_count else declared_replicas(spec)),
             rollout=RolloutState.ROLLING if is_service else RolloutState.DONE,
             rollout_index=int(index),
             rollout_ms=stamps.cluster_ms if stamps.level >= CONDITIONS_LEVEL else 0,

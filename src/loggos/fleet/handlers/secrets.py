@@ -166,7 +166,7 @@ class SecretHandlers(ReleaseHandlers):
         is_applied = base.is_applied and base.state < ReleaseState.ROLLING  # it takes the place of that apply
         members = self._stored_members(specs, stamps, base.commit)
         draft = AppRelease(name, 0, members, _summary(command), command.user, is_applied=is_applied, commit=base.commit)
-        return self._add_release(draft, index, stamps)
+        return self._add_release(replace(draft, keeps=base.keeps, pages=base.pages), index, stamps)
 
     def _reseal(self, command: Reseal, index: Index, stamps: Stamps) -> int:
         if stamps.level < RESEAL_LEVEL:

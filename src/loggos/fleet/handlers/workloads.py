@@ -20,13 +20,16 @@ from loggos.fleet.bounds import (
     WORKLOADS_MAX,
     clipped,
 )
+from loggos.fleet.choices.rows import Choice
+from loggos.fleet.choices.rules import can_have, is_lasting, what_to_start
 from loggos.fleet.commands import Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.controller.commands import EndRun, FailRollout, FinishRollout, Halt, SupersedeRun
 from loggos.fleet.dependencies import uses_problems
-from loggos.fleet.handlers.revisions import RevisionSteps, allowed_replicas, declared_replicas
+from loggos.fleet.handlers.revisions import RevisionSteps
 from loggos.fleet.managed.registry import is_database, managed_of
-from loggos.fleet.release_rules import with_implied_secrets
+from loggos.fleet.release_rules import allowed_replicas, declared_replicas, with_implied_secrets
 from loggos.fleet.route_owners import route_conflicts
+from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.table_rows import RolloutState, RunState, Workload
 from loggos.fleet.validation import queue_problem, spec_problem
 from loggos.fleet.workloads import DEFAULT_QUEUE, Kind, QueueSpec, WorkloadSpec
@@ -178,7 +181,7 @@ class WorkloadHandlers(RevisionSteps):
         if was_stopped:
             workload = self._resumed(workload, stamps)
         if spec.autoscale is None:
-            workload = replace(workload, replicas=declared_replicas(spec))
+            workload = replace(workload, replicas=self._chosen_replicas(spec, declared_replicas(spec)))
         if workload == old:
             return
 
@@ -198,6 +201,7 @@ class WorkloadHandlers(RevisionSteps):
     def _resumed(self, workload: Workload, stamps: Stamps) -> Workload:
         """Return the row of a stopped workload that runs again. Another service may have taken its stable revision's routes."""
         spec = self.spec_of(workload)
+        self._drop_choice(workload.name, is_stop=True)
         stable = self.revisions.get((workload.name, workload.stable))
         can_revert = stable is not None and set(stable.spec.routes) <= set(spec.routes)
         return replace(
@@ -222,6 +226,8 @@ class WorkloadHandlers(RevisionSteps):
         least, most = allowed_replicas(spec, 0), allowed_replicas(spec, COUNT_MAX)
         if not least <= command.replicas <= most:
             raise CommandRejectedError(f"{spec.name} can have from {least} to {most} replicas, not {command.replicas}")
+        if spec.application and stamps.level >= RELEASES_LEVEL and can_have(spec, command.replicas):
+            self.choices.put(Choice(spec.name, False, clipped(command.user), stamps.wall_ms, command.replicas))
         if command.replicas != workload.replicas:
             self.workloads.put(replace(workload, term=int(index), replicas=command.replicas))
             self._record(
@@ -252,8 +258,7 @@ class WorkloadHandlers(RevisionSteps):
         for workload in workloads:
             if self.spec_of(workload).kind is Kind.TASK:
                 raise CommandRejectedError(f"{workload.name} is a task: run it with `loggos fleet start {workload.name}`")
-            if workload.is_stopped:
-                raise CommandRejectedError(f"{workload.name} is stopped: apply it again first")
+            self._require_running(workload.name)
         for workload in workloads:
             for task in self.open_tasks_of(workload.name):
                 if task.is_active and task.holds_room:
@@ -264,10 +269,17 @@ class WorkloadHandlers(RevisionSteps):
 
     def _stop(self, command: Stop, index: Index, stamps: Stamps) -> int:
         workload = self._require_workload(command.name)
+        spec = self.spec_of(workload)
+        if spec.application and stamps.level >= RELEASES_LEVEL and is_lasting(spec) and (spec.name, True) not in self.choices:
+            self.choices.put(Choice(spec.name, True, clipped(command.user), stamps.wall_ms))
+        self._stop_once(command, "stopped", index, stamps)
+        return 0
+
+    def _stop_once(self, command: Stop, what: str, index: Index, stamps: Stamps) -> None:
+        workload = self.workloads[command.name]
         if not workload.is_stopped or command.is_removed > workload.is_removed:
             self._stop_workload(workload, command.is_removed, index, stamps)
-            self._record(workload.name, stamps, "removed" if command.is_removed else "stopped", command.user)
-        return 0
+            self._record(workload.name, stamps, "removed" if command.is_removed else what, command.user)
 
     def _halt(self, command: Halt, index: Index, stamps: Stamps) -> int:
         self._stop_workload(self._require_workload(command.name, command.term), command.is_removed, index, stamps)
@@ -277,13 +289,17 @@ class WorkloadHandlers(RevisionSteps):
     def _stop_workload(self, workload: Workload, is_removed: bool, index: Index, stamps: Stamps) -> None:
         idle_ms = workload.idle_ms or (max(stamps.cluster_ms, 1) if self.spec_of(workload).is_temporary else 0)
         self.workloads.put(replace(workload, term=int(index), is_stopped=True, is_removed=is_removed, idle_ms=idle_ms))
+        if is_removed:
+            self._drop_choice(workload.name, is_stop=False)
         for run in self.active_runs_of(workload.name):
             self._close_run(run, RunState.STOPPED, index, stamps)
 
     def _require_running(self, name: str, term: int = 0) -> Workload:
         workload = self._require_workload(name, term or None)
         if workload.is_stopped:
-            raise CommandRejectedError(f"{name} is stopped: apply it again first")
+            target = what_to_start(self, workload)
+            advice = f"run `loggos fleet start {target}`" if target else "apply it again"
+            raise CommandRejectedError(f"{name} is stopped: {advice} first")
         return workload
 
     # --- runs ----------------------------------------------------------------------------------------------------------------

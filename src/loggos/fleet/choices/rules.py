@@ -1,0 +1,126 @@
+"""Which choices are in effect, and which outlast a release (docs/decisions/0110). Nothing here changes a row.
+
+Below RELEASES_LEVEL no choice has a row. Such a choice is read from the workload's history, until a handler gives it one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.fleet.applications import is_release_command
+from loggos.fleet.choices.rows import Choice, Pages
+from loggos.fleet.managed.registry import is_database
+from loggos.fleet.release_rules import allowed_replicas, declared_replicas, intended_release
+from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.protocols.routes import split_route
+
+if TYPE_CHECKING:
+    from loggos.fleet.table_rows import Change, Workload
+    from loggos.fleet.tables import FleetTables
+
+AUTOSCALER: Final = "autoscaler"  # in a workload's history
+
+
+def is_lasting(spec: WorkloadSpec) -> bool:
+    """Return whether a workload has something to do until it is stopped: it is a service or a schedule."""
+    return spec.kind is Kind.SERVICE or bool(spec.cron)
+
+
+def can_have(spec: WorkloadSpec, replicas: int) -> bool:
+    """Return whether a specification leaves this count to an operator."""
+    is_scalable = spec.kind is Kind.SERVICE and spec.autoscale is None and not spec.is_on_every_node
+    return is_scalable and allowed_replicas(spec, replicas) == replicas
+
+
+def choices_of(tables: FleetTables, workload: Workload) -> list[Choice]:
+    """Return a workload's count and stop that an operator chose, as far as they are in effect."""
+    spec = tables.spec_of(workload)
+    if not spec.application or not is_lasting(spec) or workload.is_removed:
+        return []
+    count = tables.choices.get((workload.name, False)) or _earlier_count(tables, workload)
+    has_count = count and not count.is_overridden and count.replicas == workload.replicas and can_have(spec, count.replicas)
+    stop = workload.is_stopped and (tables.choices.get((workload.name, True)) or _earlier_stop(tables, workload))
+    return [each for each in (has_count and count, stop) if isinstance(each, Choice)]
+
+
+def outlasts(choice: Choice, spec: WorkloadSpec, keeps: Collection[str]) -> bool:
+    """Return whether a choice stays when `spec` is applied. A stopped service starts, so that its release is tried."""
+    return spec.name in keeps and (bool(spec.cron) if choice.is_stop else can_have(spec, choice.replicas))
+
+
+def kept_choices(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str]) -> list[Choice]:
+    """Return the choices that would stay if `spec` was applied."""
+    workload = tables.workloads.get(spec.name)
+    return [each for each in choices_of(tables, workload) if outlasts(each, spec, keeps)] if workload else []
+
+
+def is_as_applied(tables: FleetTables, spec: WorkloadSpec, keeps: Collection[str]) -> bool:
+    """Return whether a workload that has the revision of `spec` would not change if that was applied."""
+    workload = tables.workloads.get(spec.name)
+    is_kept = {each.is_stop for each in kept_choices(tables, spec, keeps)}
+    if workload is None or workload.failed or (workload.is_stopped and True not in is_kept):
+        return False
+    return spec.autoscale is not None or workload.replicas == declared_replicas(spec) or False in is_kept
+
+
+def what_to_start(tables: FleetTables, workload: Workload) -> str:
+    """Return the name with which `loggos fleet start` starts a stopped workload, or "" if only `apply` does."""
+    spec = tables.spec_of(workload)
+    application = tables.applications.get(spec.application)
+    if application is None or workload.is_removed or spec.is_temporary or is_release_command(spec):
+        return ""
+    if application.is_stopped and not (is_database(spec) and choices_of(tables, workload)):
+        return application.name if application.good else ""
+    release = intended_release(tables, replace(application, pending=0))
+    return spec.name if is_database(spec) or (release and spec.name in dict(release.members)) else ""
+
+
+def has_http_route(spec: WorkloadSpec) -> bool:
+    """Return whether a service has a route other than a TCP port."""
+    return any(not split_route(route).port for route in spec.routes)
+
+
+def is_in_maintenance(tables: FleetTables, spec: WorkloadSpec) -> bool:
+    """Return whether maintenance mode keeps visitors from a service."""
+    application = tables.applications.get(spec.application)
+    return application is not None and application.maintenance is not None and has_http_route(spec)
+
+
+def page_digest(text: str) -> str:
+    """Return the key of a page's row, or "" for no page."""
+    return text and hashlib.sha256(text.encode()).hexdigest()
+
+
+def page_digests(texts: Pages | None) -> Pages | None:
+    """Return what a release stores about these pages."""
+    return texts and Pages(page_digest(texts.maintenance), page_digest(texts.error))
+
+
+def _last_change(tables: FleetTables, name: str, start: str) -> Change | None:
+    return next((each for each in reversed(tables.changes_of(name)) if each.what.startswith(start)), None)
+
+
+def _earlier_count(tables: FleetTables, workload: Workload) -> Choice | None:
+    is_declared = workload.replicas == declared_replicas(tables.spec_of(workload))
+    change = None if is_declared else _last_change(tables, workload.name, "scaled from ")
+    if change is None or change.user == AUTOSCALER or not change.what.endswith(f" to {workload.replicas}"):
+        return None
+    return Choice(workload.name, False, change.user, change.wall_ms, workload.replicas)
+
+
+def _earlier_stop(tables: FleetTables, workload: Workload) -> Choice | None:
+    """The stop of a whole application left the same entry, but at one time for all of its workloads that were running."""
+    change = _last_change(tables, workload.name, "stopped")
+    application = tables.applications.get(tables.spec_of(workload).application)
+    if change is None or change.what != "stopped" or application is None:
+        return None
+    if application.is_stopped or application.resumed_by:
+        members = (each for each in tables.workloads_of(application.name) if not is_database(tables.spec_of(each)))
+        stops = filter(None, (_last_change(tables, each.name, "stopped") for each in members))
+        if all(each.wall_ms <= change.wall_ms or each.what != "stopped" for each in stops):
+            return None
+    return Choice(workload.name, True, change.user, change.wall_ms)
