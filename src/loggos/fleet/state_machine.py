@@ -26,7 +26,9 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet import applications, commands
 from loggos.fleet.bounds import AMOUNT_MAX, GPUS_MAX, OFFER_BYTES_MAX, RESTART_MS_MAX
 from loggos.fleet.choices.rows import Resume, SetMaintenance, StartApplication
+from loggos.fleet.code.artifacts import ClaimArtifact, PublishArtifact
 from loggos.fleet.controller import commands as decisions
+from loggos.fleet.handlers.artifacts import ArtifactHandlers
 from loggos.fleet.handlers.environments import EnvironmentHandlers
 from loggos.fleet.handlers.measurements import MeasurementHandlers
 from loggos.fleet.handlers.rotations import RotationHandlers
@@ -35,7 +37,7 @@ from loggos.fleet.removal.commands import DestroyApplication, ReportDestruction
 from loggos.fleet.table_rows import FleetNode, NodeMark, TaskState
 
 
-class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers):
+class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandlers, TaskHandlers, ArtifactHandlers):
     """The replicated state of the fleet."""
 
     ID = commands.FLEET
@@ -67,6 +69,8 @@ class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandle
                 commands.Admit: self._admit,
                 commands.Report: self._report,
                 commands.PortsReport: self._report,
+                ClaimArtifact: self._claim_artifact,
+                PublishArtifact: self._publish_artifact,
                 commands.Release: self._release,
                 commands.Place: self._place,
                 commands.Evict: self._evict,

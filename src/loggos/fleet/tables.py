@@ -18,6 +18,7 @@ from loggos.base.table import Table
 from loggos.fleet.applications import Application, AppRelease, Owner, prefix_of, scope_of
 from loggos.fleet.bounds import CHANGES_KEPT, LIST_ITEMS_MAX, clipped
 from loggos.fleet.choices.rows import Choice, Page
+from loggos.fleet.code.artifacts import Artifact
 from loggos.fleet.commands import CONDITIONS_LEVEL
 from loggos.fleet.holdings import Holdings
 from loggos.fleet.measure.results import Measurement, Measuring
@@ -67,6 +68,7 @@ class FleetTables(TableStateMachine):
         self.destructions: Table[str, Destruction] = Table(Destruction, lambda row: row.name)
         self.choices: Table[tuple[str, bool], Choice] = Table(Choice, lambda row: (row.workload, row.is_stop))
         self.pages: Table[str, Page] = Table(Page, lambda row: row.digest)
+        self.artifacts: Table[tuple[str, str, str, str], Artifact] = Table(Artifact, lambda row: row.key)
 
         self.tasks_by_workload = self.tasks.group(lambda task: task.workload)
         self.tasks_by_state = self.tasks.group(lambda task: task.state)
@@ -85,12 +87,13 @@ class FleetTables(TableStateMachine):
         self.releases_by_application = self.releases.group(lambda release: release.application)
         self.workloads_by_scope = self.workloads.group(lambda workload: scope_of(workload.name))
         self.secrets_by_scope = self.secrets.group(lambda secret: scope_of(secret.name))
+        self.artifacts_by_owner = self.artifacts.group(lambda artifact: artifact.owner)
         self.volumes_by_workload = self.volumes.group(lambda volume: volume.workload)
         self.volumes_by_node = self.volumes.group(lambda volume: None if volume.state is VolumeState.LOST else volume.node)
 
         public = (self.nodes, self.workloads, self.revisions, self.runs, self.tasks, self.queues, self.secrets, self.changes)
         of_applications = (self.applications, self.releases, self.owners)
-        later = (self.volumes, self.measurements, self.measuring, self.rotations, self.destructions, self.choices, self.pages)
+        later = (self.volumes, self.measurements, self.measuring, self.rotations, self.destructions, self.choices, self.pages, self.artifacts)
         super().__init__((*public, self.marks, self.last_ids, self.rehearsals, *of_applications, *later), handlers)
 
     # --- reading -------------------------------------------------------------------------------------------------------------

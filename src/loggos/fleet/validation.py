@@ -82,6 +82,7 @@ def _text_problems(spec: WorkloadSpec) -> Iterator[str]:
     if len({secret.name for secret in spec.secrets}) < len(spec.secrets):
         yield "it lists a secret twice"
     digests = [spec.code.archive, spec.code.lock or spec.code.archive] if spec.code else []
+    digests += [pin.sha256 for pin in spec.code.pinned] if spec.code else []
     if not all(map(_DIGEST.fullmatch, digests + ([spec.image.sha256] if spec.image else []))):
         yield "its code or image is not named by a SHA-256 digest"
     yield from filter(None, map(constraint_problem, spec.constraints))

@@ -65,11 +65,22 @@ class Objective(Record, frozen=True):
     probe: str = ""  # a path that every node requests through its proxy
 
 
+class Pinned(Record, frozen=True):
+    """A stored build or environment (code/artifacts.py) from which a workload starts on one platform, whatever its variables."""
+
+    kind: str
+    platform: str
+    sha256: str
+    variables: tuple[str, ...] = ()  # the names of those on which it depended
+
+
 class Code(Record, frozen=True):
-    """The uploaded folder in which a workload runs. Both fields are SHA-256 digests in hexadecimal."""
+    """The uploaded folder in which a workload runs. `archive` and `lock` are SHA-256 digests in hexadecimal."""
 
     archive: str
     lock: str = ""  # of the locked requirements in the archive, or "" if it has none
+    rebuild: int = 0  # when a user last asked for another build of this archive, or 0
+    pinned: tuple[Pinned, ...] = ()
 
 
 class Image(Record, frozen=True):
@@ -245,6 +256,7 @@ class WorkloadSpec(Record, frozen=True):
     asset_folders: tuple[str, ...] = ()  # whose files a replica also gets from earlier releases, instead of the hashed ones
     drops_assets: bool = False  # a replica gets no files of earlier releases
     drill_query: str = ""  # that the restored copy of a database must pass
+    build_variables: tuple[str, ...] | None = None  # on which `build` depends, or None for those that the code mentions
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

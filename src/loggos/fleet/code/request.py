@@ -7,6 +7,8 @@ from typing import Final, NamedTuple
 
 REQUEST_VARIABLE: Final = "LOGGOS_PREPARE"  # a JSON object; an agent of 0.7.0 sets none
 CODE_VARIABLE: Final = "LOGGOS_CODE"  # the task's copy of the folder, from which its own packages are imported
+BUILD: Final = "build"  # the kind of artifact that is the folder after the build command
+ENVIRONMENT: Final = "environment"  # the kind that is the installed packages of a lock
 
 
 class Request(NamedTuple):
@@ -15,5 +17,14 @@ class Request(NamedTuple):
     installer: Mapping[str, str] = {}  # the node's variables for uv, which no command of the workload gets
     python_path: str = ""  # the task's $PYTHONPATH; `prepare` itself runs with the node's
     build: Sequence[str] = ()
-    builds: str = ""  # the folder of the build cache
-    inputs: str = ""  # what the build depends on besides the archive and the variables
+    builds: str = ""  # the folder of the node's own builds
+    inputs: str = ""  # what such a build depends on besides the archive and the variables
+    downloads: str = ""  # the folder of the application's download caches
+    agent: str = ""  # the address of the socket through which artifacts pass, or "" if the node makes its own
+    agent_user: int = 0
+    ticket: str = ""  # identifies the task to the agent
+    must_store: bool = False  # a release waits for the task, which therefore fails if its environment cannot be stored
+    variables: Mapping[str, str] = {}  # on which a build may depend, each with a text that changes with its value
+    build_variables: Sequence[str] | None = None
+    rebuild: int = 0
+    earlier: Sequence[int] = ()  # the workload's revisions whose assets the task also serves

@@ -12,12 +12,12 @@ from loggos.base.errors import InputError
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.fleet_file.keys import SHARED_KEYS, TASK_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.fleet_file.values import parse_command, parse_name
+from loggos.fleet.fleet_file.values import each, parse_command, parse_name, parse_text
 from loggos.fleet.managed.registry import BUILT_IN, is_database
-from loggos.fleet.secrets.variables import variable_problem
+from loggos.fleet.secrets.variables import is_variable, variable_problem
 from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
 
-APPLICATION_KEYS: Final = ("name", "release", "build")
+APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables")
 RELEASE_KEYS: Final = ("command", "timeout", *SHARED_KEYS)
 APPLICATION_CHARS_MAX: Final = 30  # leaves half of a full name to a workload or secret
 
@@ -29,6 +29,7 @@ class ApplicationTable:
     name: str = ""
     release: Section | None = None
     build: tuple[str, ...] = ()
+    build_variables: tuple[str, ...] | None = None
 
     def tables(self, kind: str, written: dict[str, Section]) -> dict[str, Section]:
         """Return the tables of the services or tasks. The release command is one of the tasks."""
@@ -47,6 +48,7 @@ class ApplicationTable:
             if len(name) > NAME_CHARS_MAX:
                 raise section.error(key, f"the full name {name} has more than {NAME_CHARS_MAX} characters: shorten it")
         build = self.build if has_folder else ()
+        spec = replace(spec, build_variables=self.build_variables if build else None)
         return replace(spec, application=self.name, build=build, secrets=secrets, parent=parent)
 
     def with_databases(self, specs: list[WorkloadSpec]) -> list[WorkloadSpec]:
@@ -87,7 +89,20 @@ def read_application(root: Section, defaults: Section) -> ApplicationTable:
     if "name" not in section:
         raise section.error("", 'the key name is missing: add one, such as name = "shop"')
     name = section.get("name", parse_application_name, "")
-    return ApplicationTable(name, _release_table(section, defaults), section.get("build", parse_command, ()))
+    return ApplicationTable(name, _release_table(section, defaults), *_read_build(section))
+
+
+def _read_build(section: Section) -> tuple[tuple[str, ...], tuple[str, ...] | None]:
+    build: tuple[str, ...] = section.get("build", parse_command, ())
+    if "build_variables" not in section:
+        return build, None
+    if not build:
+        raise section.error("build_variables", "the application has no build: add one, or remove this key")
+    names: tuple[str, ...] = section.get("build_variables", each(parse_text), ())
+    for name in names:
+        if not is_variable(name):
+            raise section.error("build_variables", f"{name!r} is not the name of a variable: write one such as API_URL")
+    return build, tuple(sorted(set(names)))
 
 
 def _release_table(section: Section, defaults: Section) -> Section | None:

@@ -254,6 +254,9 @@ TASK_KEYS: Final = key_table(
 IMPLIED_KEYS: Final = key_table(
     Key("application", "application", heir=Heir.SESSION),
     Key("build", "build", shown={"build": lambda spec: _command_words(spec.build)}, heir=Heir.SESSION),
+    Key("build_variables", "build_variables", level=RELEASES_LEVEL, shown="build variables", after="build", heir=Heir.SESSION),
+    Key("--rebuild", further_fields={"code.rebuild": RELEASES_LEVEL}),
+    Key("promote", further_fields={"code.pinned": RELEASES_LEVEL}),
     Key("is_run_as_submitter", "is_run_as_submitter", shown="runs as its submitter", heir=Heir.SESSION),
     Key("session", "session", further_fields={"session.is_admin": CAPACITY_LEVEL, "session.is_drill": CAPACITY_LEVEL}),
 )

@@ -28,6 +28,7 @@ from loggos.fleet.applications import (
 from loggos.fleet.bounds import APPLICATIONS_MAX, PROJECT_BYTES_MAX
 from loggos.fleet.choices.rules import is_as_applied, page_digests
 from loggos.fleet.commands import Apply, Stop
+from loggos.fleet.handlers.artifacts import trim_artifacts
 from loggos.fleet.handlers.choices import ChoiceHandlers
 from loggos.fleet.handlers.secrets import SecretHandlers
 from loggos.fleet.handlers.workloads import RejectedKeyError
@@ -191,6 +192,7 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
             raise CommandRejectedError(f"{name} still has workloads")
         self._drop_releases(name, self.releases_of(name))
         self._drop_outdated_choices(name, ())
+        trim_artifacts(self)
         self.applications.drop(name)
         self._disown(prefix_of(name))
         return 0

@@ -14,6 +14,7 @@ from loggos.base.events import TaskEnded
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX, backoff_ms, clipped
+from loggos.fleet.code.artifacts import has_failed_build
 from loggos.fleet.commands import (
     CONDITIONS_LEVEL,
     Adopt,
@@ -207,7 +208,8 @@ class TaskHandlers(VolumeHandlers):
             exit = replace(exit, cause=Cause.EVICTED if task.is_evicted else Cause.STOPPED, detail=task.stop_reason)
         is_interrupted = False
         if stamps.level >= CONDITIONS_LEVEL:
-            task = replace(task, is_node_failure=is_node_failure(self, task, exit))
+            may_move = is_node_failure(self, task, exit) and not has_failed_build(self, task, stamps.wall_ms)
+            task = replace(task, is_node_failure=may_move)
             # A reboot ends all of a node's replicas at once, which must not add up to a long backoff.
             was_working = self.tasks[task.id].is_published or self.nodes[task.node].is_vacating
             is_interrupted = exit.cause is Cause.STOPPED or (exit.cause is Cause.LOST and was_working)
