@@ -122,7 +122,7 @@ class Gateway:
         if route.right is not Right.ANYONE:
             admitted()
         arguments = decode_arguments(request, route.arguments)
-        call = AdminCall(principal, request.client, node=self._node, lift_deadline=admitted)
+        call = AdminCall(principal, request.client, node=self._node, lift_deadline=admitted, accept=request.accept)
         return result_response(await route.handler(call, arguments))
 
     async def _require_current_users(self) -> None:

@@ -30,6 +30,11 @@ def bucket_problem(name: str) -> str:
     return ""
 
 
+def is_preview_bucket(application: str, bucket: str) -> bool:
+    """Return whether a bucket has the name that a preview's own gets. No grant on files can name those in advance."""
+    return "-preview-" in application and bucket.startswith(f"{application.replace('_', '-')}.")
+
+
 def bucket_url_problem(url: str) -> str:
     """Return why the proxy cannot serve a bucket at this URL, or ""."""
     found = _URL.fullmatch(url)

@@ -33,7 +33,7 @@ from loggos.fleet.handlers.environments import EnvironmentHandlers
 from loggos.fleet.handlers.measurements import MeasurementHandlers
 from loggos.fleet.handlers.rotations import RotationHandlers
 from loggos.fleet.handlers.tasks import TaskHandlers
-from loggos.fleet.removal.commands import DestroyApplication, ReportDestruction
+from loggos.fleet.removal.commands import DestroyApplication, ReportDestruction, RevertKeepingSecrets
 from loggos.fleet.table_rows import FleetNode, NodeMark, TaskState
 
 
@@ -104,6 +104,7 @@ class FleetStateMachine(EnvironmentHandlers, MeasurementHandlers, RotationHandle
                 SetMaintenance: self._set_maintenance,
                 DestroyApplication: self._destroy_application,
                 ReportDestruction: self._report_destruction,
+                RevertKeepingSecrets: self._revert_application,
             }
         )
 

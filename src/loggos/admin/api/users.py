@@ -16,6 +16,7 @@ from loggos.node.proposals import OutcomeUnknownError
 from loggos.security.credentials import SECRET_BYTES, format_secret, make_credential
 from loggos.security.grants import (
     BACKUP_GRANT_LEVEL,
+    DEPLOY_GRANT_LEVEL,
     EXEC_GRANT_LEVEL,
     SUPERUSER_GRANT_LEVEL,
     WILDCARD,
@@ -148,6 +149,8 @@ async def change_grants(call: AdminCall, arguments: GrantChange) -> dict[str, in
         raise level_not_active_error("a grant for exec", EXEC_GRANT_LEVEL, level)
     if level < SUPERUSER_GRANT_LEVEL and any(each.operation is Operation.SUPERUSER for each in (*command.add, *command.remove)):
         raise level_not_active_error("a grant for superuser", SUPERUSER_GRANT_LEVEL, level)
+    if level < DEPLOY_GRANT_LEVEL and any(each.operation is Operation.DEPLOY for each in (*command.add, *command.remove)):
+        raise level_not_active_error("a grant for deploy", DEPLOY_GRANT_LEVEL, level)
     details = {"add": "; ".join(map(str, command.add)), "remove": "; ".join(map(str, command.remove))}
     return {"changed": await change_and_audit(call, command, "change grants", **details)}
 
@@ -161,8 +164,9 @@ def _as_stored(grant: Grant) -> Grant:
 
 
 async def list_grants(call: AdminCall, arguments: Arguments) -> list[Grant]:
-    """Return all grants."""
-    return sorted(call.node.access.users.grants)
+    """Return all grants that the client can decode. One below feature level 7 would reject the whole list for the others."""
+    unknown = () if "level=" in call.accept else (Operation.DEPLOY, Operation.SUPERUSER)
+    return sorted(each for each in call.node.access.users.grants if each.operation not in unknown)
 
 
 ROUTES: Final = {

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.api.calls import FleetRight, allows, require
+from loggos.fleet.api.calls import FleetRight, allows, require, require_submit
 from loggos.fleet.api.views import Refusal
 from loggos.fleet.applications import prefix_of, scope_of
+from loggos.fleet.buckets import is_preview_bucket
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.release_rules import left_out
+from loggos.fleet.removal.losses import losses
 from loggos.fleet.route_owners import site_of
 from loggos.fleet.table_rows import FleetNode, Revision, VolumeState
 from loggos.fleet.tables import FleetTables
@@ -23,6 +25,9 @@ from loggos.security.access import AccessControl
 from loggos.security.denials import ask_for_grant
 from loggos.security.grants import Operation, Principal, ResourceType
 from loggos.security.task_logins import WORKLOAD_SUFFIX
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
 
 # The key of a fleet file, the field of Resources and of NodeOffer, and how an amount is written.
 _RESOURCES: Final[tuple[tuple[str, str, Callable[[int], str]], ...]] = (
@@ -37,9 +42,9 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
     if spec.session is not None:
         raise ApiError(f"{spec.name[:80]} is a session, which only `loggos fleet exec` can start", 403)
     for name in (spec.name, *(secret.name for secret in spec.secrets), *filter(None, [spec.parent, prefix_of(spec.application)])):
-        require(access, call, FleetRight.SUBMIT, name)
+        require(access, call, FleetRight.DEPLOY, name)
     for used in spec.uses:  # whose address may come with a password
-        require(access, call, FleetRight.SUBMIT, used)
+        require(access, call, FleetRight.DEPLOY, used)
     if source := managed_of(spec).source(spec):  # the copy reveals all of its data
         require(access, call, FleetRight.SUBMIT, source)
     if managed_of(spec).exposes_superuser(spec):
@@ -53,10 +58,26 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
             "remove it from roles, or ask an administrator for it",
             403,
         )
-    if spec.bucket and not _may_use_tree(principal, f"/{spec.bucket}"):
-        access.record_denial(principal, "submit bucket", spec.bucket, call.client)
-        advice = ask_for_grant(principal.name, "files", f"/{spec.bucket}")
-        raise ApiError(f"{spec.name} uses the bucket {spec.bucket}, on which user {principal.name} lacks rights: {advice}", 403)
+    if spec.bucket:
+        require_bucket(access, call, spec.name, spec.application, spec.bucket)
+
+
+def require_bucket(access: AccessControl, call: Call, name: str, application: str, bucket: str) -> None:
+    """Raise ApiError unless the caller may read and change the bucket of `name`, which is an application or its workload."""
+    principal = call.principal
+    if not is_preview_bucket(application, bucket) and not _may_use_tree(principal, f"/{bucket}"):
+        access.record_denial(principal, "submit bucket", bucket, call.client)
+        advice = ask_for_grant(principal.name, "files", f"/{bucket}")
+        raise ApiError(f"{name} uses the bucket {bucket}, on which user {principal.name} lacks rights: {advice}", 403)
+
+
+def require_right_to_lose(context: Agent, call: Call, specs: Iterable[WorkloadSpec], *, may_replace: bool = False) -> None:
+    """Raise ApiError if applying the specifications would give up data, and the caller may only deploy them."""
+    for spec in specs:
+        if may_replace:
+            require_submit(context, call, spec.name, f"apply {spec.name[:80]} with --replace")
+        for loss in losses(context.machine, spec):
+            require_submit(context, call, spec.name, loss)
 
 
 def _may_use_tree(principal: Principal, path: str) -> bool:
@@ -82,7 +103,7 @@ def require_hosts(access: AccessControl, call: Call, routes: Iterable[str], owne
     for site in map(site_of, routes):
         wildcard = Route(f"*.{site.host.partition('.')[2]}")
         application = owners[wildcard].application if wildcard in owners and site not in owners else ""
-        if application and not allows(call.principal, FleetRight.SUBMIT, prefix_of(application)):
+        if application and not allows(call.principal, FleetRight.DEPLOY, prefix_of(application)):
             access.record_denial(call.principal, "submit route", site.host, call.client)
             advice = "choose another host, or have a user who may submit to both apply this route once"
             raise ApiError(f"{site.host} is served by another application's route {wildcard}: {advice}", 403)

@@ -11,10 +11,11 @@ import msgspec
 from loggos.fleet.agent.closed_ports import with_closed_ports
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
-from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require
+from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, ReleaseChanges, ReleaseView
 from loggos.fleet.applications import Application, RevertApplication, StopApplication, prefix_of
 from loggos.fleet.release_rules import revert_target
+from loggos.fleet.removal.commands import RevertKeepingSecrets
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:
@@ -68,8 +69,8 @@ class ApplicationApi:
             "app.list": Route(FleetRight.VIEW, Arguments, self._list),
             "app.show": Route(FleetRight.VIEW, Show, self._show),
             "app.changes": Route(FleetRight.VIEW, OfRelease, self._changes),
-            "app.revert": Route(FleetRight.SUBMIT, RevertTo, self._revert),
-            "app.stop": Route(FleetRight.SUBMIT, StopAll, self._stop),
+            "app.revert": Route(FleetRight.DEPLOY, RevertTo, self._revert),
+            "app.stop": Route(FleetRight.REMOVE, StopAll, self._stop),
         }
 
     def _find(self, name: str) -> Application:
@@ -118,12 +119,15 @@ class ApplicationApi:
         self._require_all(call, name)
         for member in target.members:
             require_rights_to_run(access, call, machine.revisions[member])
-        number = await commit(self._context, RevertApplication(name, target.number, call.principal.name))
+        may_remove = all(allows(call.principal, FleetRight.SUBMIT, each) for each in (prefix_of(name), *machine.secrets_of(name)))
+        revert = RevertApplication if may_remove else RevertKeepingSecrets
+        number = await commit(self._context, revert(name, target.number, call.principal.name))
         access.record_administration(call.principal, "fleet revert", call.client, application=name, release=target.number)
         return release_view(machine, machine.releases[name, number])
 
     async def _stop(self, call: Call, arguments: StopAll) -> None:
         name = self._find(arguments.application).name
+        require_submit(self._context, call, prefix_of(name), f"{'remove' if arguments.is_removed else 'stop'} {name}")
         self._require_all(call, name)
         await commit(self._context, StopApplication(name, arguments.is_removed, call.principal.name))
         action = "fleet remove" if arguments.is_removed else "fleet stop"
@@ -133,4 +137,4 @@ class ApplicationApi:
         """A grant on the prefix does not override one that denies a name under it."""
         machine = self._context.machine
         for name in (*machine.workloads_by_scope.of(application), *machine.secrets_of(application)):
-            require(self._context.access, call, FleetRight.SUBMIT, name)
+            require(self._context.access, call, FleetRight.DEPLOY, name)

@@ -13,7 +13,7 @@ import msgspec
 
 from loggos.base.errors import NotReadyError
 from loggos.base.state_machine import Command, CommandRejectedError
-from loggos.fleet.applications import ChangeSecrets
+from loggos.fleet.applications import ChangeSecrets, scope_of
 from loggos.fleet.commands import RemoveSecret, SetSecret
 from loggos.node.api import ApiError, Call, Route
 from loggos.security.access import AccessControl
@@ -34,6 +34,7 @@ class FleetRight(Enum):
     LOGS = "a user who may read the fleet's logs"
     DEPLOY = "a user who may deploy to the fleet"  # changes what runs, but deletes nothing
     SUBMIT = "a user who may submit to the fleet"
+    REMOVE = "a user who may submit, or deploy what is temporary"  # admits like DEPLOY; the handler calls `require_submit`
     EXEC = "a user who may run commands in the fleet's workloads"
     SUPERUSER = "a user who may be a database's superuser"  # no route has it; handlers require it in addition
 
@@ -45,10 +46,11 @@ OPERATIONS: Final = {
     FleetRight.LOGS: Operation.READ,
     FleetRight.DEPLOY: Operation.DEPLOY,
     FleetRight.SUBMIT: Operation.WRITE,
+    FleetRight.REMOVE: Operation.DEPLOY,
     FleetRight.EXEC: Operation.EXEC,
     FleetRight.SUPERUSER: Operation.SUPERUSER,
 }
-CHANGING: Final = (FleetRight.DEPLOY, FleetRight.SUBMIT)  # the rights of the routes that propose commands
+CHANGING: Final = (FleetRight.DEPLOY, FleetRight.SUBMIT, FleetRight.REMOVE)  # the rights of routes that propose commands
 _VERBS: Final = {
     FleetRight.VIEW: "view",
     FleetRight.LOGS: "read the logs of",
@@ -75,14 +77,22 @@ def require(access: AccessControl, call: Call, right: FleetRight, name: str | No
     """
     if allows(call.principal, right, name):
         return
+    right = FleetRight.SUBMIT if right is FleetRight.REMOVE else right
     user, operation = call.principal.name, right.name.lower()
     access.record_denial(call.principal, f"{operation} fleet", name or "*", call.client)
     what = name[:_QUOTED_CHARS_MAX] if name else "anything in the fleet"
     grant = f"loggos grant {user} fleet {what if name else 'PREFIX'} --op {operation}"
     refused = f"{action}, which needs the right {operation}" if action else f"{_VERBS[right]} {what}"
     if not action and right is FleetRight.SUBMIT and allows(call.principal, FleetRight.DEPLOY, name):
-        refused = "do this with the right deploy, for it needs the right submit"
+        refused = "do this, which needs the right submit, while deploy allows only releases and reverts"
     raise ApiError(f"user {user} may not {refused}: ask an administrator for `{grant}`", 403)
+
+
+def require_submit(context: Agent, call: Call, name: str, action: str) -> None:
+    """Raise ApiError unless the caller may give up data of this name. In a preview, which expires anyway, DEPLOY suffices."""
+    application = context.machine.applications.get(scope_of(name))
+    is_preview = application is not None and application.is_preview
+    require(context.access, call, FleetRight.DEPLOY if is_preview else FleetRight.SUBMIT, name, action=action)
 
 
 async def commit(context: Agent, command: Command) -> int:

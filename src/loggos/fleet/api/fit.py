@@ -40,7 +40,7 @@ class FitApi:
     def __init__(self, context: Agent) -> None:
         self._context = context
         self._scheduling = asyncio.Lock()
-        self.routes: Routes = {"plan.release": Route(FleetRight.SUBMIT, Proposal, self._fit)}
+        self.routes: Routes = {"plan.release": Route(FleetRight.DEPLOY, Proposal, self._fit)}
 
     async def _fit(self, call: Call, proposal: Proposal) -> ReleaseFit:
         from loggos.fleet.impact.release import masked, release_fit
@@ -57,7 +57,7 @@ class FitApi:
 
     def _check(self, call: Call, proposal: Proposal) -> None:
         for spec in proposal.specs:
-            require(self._context.access, call, FleetRight.SUBMIT, spec.name)
+            require(self._context.access, call, FleetRight.DEPLOY, spec.name)
         queues = {queue.name: queue for queue in (*self._context.machine.queues, *proposal.queues)}
         problems = [*map(spec_problem, proposal.specs), *(queue_problem(queue, queues) for queue in proposal.queues)]
         if sum(map(declared_replicas, proposal.specs)) > OPEN_TASKS_MAX:

@@ -16,13 +16,14 @@ from loggos.fleet.api.admission import (
     impossible_resources,
     renamed_volumes,
     require_hosts,
+    require_right_to_lose,
     require_rights,
     require_rights_to_run,
     takeover_advice,
     with_inherited_roles,
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
-from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require
+from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
@@ -123,12 +124,12 @@ class WorkloadApi:
             "fleet.show": Route(FleetRight.VIEW, Named, self._show),
             "fleet.revisions": Route(FleetRight.VIEW, Named, self._revisions),
             "fleet.node": Route(FleetRight.VIEW, OfNode, self._node),
-            "fleet.apply": Route(FleetRight.SUBMIT, Submit, self._apply),
+            "fleet.apply": Route(FleetRight.DEPLOY, Submit, self._apply),
             "fleet.scale": Route(FleetRight.SUBMIT, SetReplicas, self._scale),
-            "fleet.revert": Route(FleetRight.SUBMIT, RevertTo, self._revert),
-            "fleet.stop": Route(FleetRight.SUBMIT, StopWorkload, self._stop),
-            "fleet.start": Route(FleetRight.SUBMIT, Named, self._start),
-            "fleet.restart": Route(FleetRight.SUBMIT, RestartTarget, self._restart),
+            "fleet.revert": Route(FleetRight.DEPLOY, RevertTo, self._revert),
+            "fleet.stop": Route(FleetRight.REMOVE, StopWorkload, self._stop),
+            "fleet.start": Route(FleetRight.DEPLOY, Named, self._start),
+            "fleet.restart": Route(FleetRight.DEPLOY, RestartTarget, self._restart),
             **ApplicationApi(context).routes,
         }
 
@@ -196,11 +197,12 @@ class WorkloadApi:
         machine, access = self._context.machine, self._context.access
         for spec in arguments.specs:
             require_rights(access, call, spec)
+        require_right_to_lose(self._context, call, arguments.specs, may_replace=arguments.may_replace)
         if routes := [route for spec in arguments.specs for route in spec.proxied]:
             require_hosts(access, call, routes, site_owners(machine))
         for queue in arguments.queues:
             if machine.queues.get(queue.name) != queue:
-                require(access, call, FleetRight.SUBMIT, queue.name)
+                require(access, call, FleetRight.DEPLOY, queue.name)
         specs = tuple(with_inherited_roles(spec, call.principal) for spec in arguments.specs)
         project, refusals = self._claim(arguments)
         user = call.principal.name
@@ -231,7 +233,7 @@ class WorkloadApi:
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}
         for name in sorted({*secrets, *prefixes, *submission.removed}):
-            require(access, call, FleetRight.SUBMIT, name)
+            require(access, call, FleetRight.DEPLOY, name)
         return submission if arguments.is_dry_run else await self._commit(call, command, submission, arguments.may_replace)
 
     async def _commit(self, call: Call, command: Deploy, submission: Submission, may_replace: bool) -> Submission:
@@ -330,12 +332,17 @@ class WorkloadApi:
             wanted = f"revision {number}" if number else f"working revision before {current}"
             raise ApiError(f"{rows.name} has no {wanted}: it has {', '.join(map(str, rows.revisions))}", 404)
         require_rights_to_run(self._context.access, call, rows.revisions[number])
+        require_right_to_lose(self._context, call, [rows.revisions[number].spec])
         await commit(self._context, Revert(rows.name, number, call.principal.name))
         self._audit(call, "revert", workload=rows.name, revision=number)
         return Applied(rows.name, "reverted", number)
 
     async def _stop(self, call: Call, arguments: StopWorkload) -> None:
-        name = find_rows(self._context.machine, call, arguments.name).name
+        rows = find_rows(self._context.machine, call, arguments.name)
+        name = rows.name
+        is_own_run = rows.spec.is_temporary and rows.revisions[rows.workload.revision].user == call.principal.name
+        if not is_own_run or rows.spec.kind is not Kind.TASK:
+            require_submit(self._context, call, name, f"{'remove' if arguments.is_removed else 'stop'} {name}")
         await commit(self._context, Stop(name, arguments.is_removed, call.principal.name))
         self._audit(call, "remove" if arguments.is_removed else "stop", workload=name)
 
@@ -362,7 +369,7 @@ class WorkloadApi:
     def _services(self, call: Call, name: str) -> list[Workload]:
         machine = self._context.machine
         application = named_application(machine, call, name)
-        require(self._context.access, call, FleetRight.SUBMIT, prefix_of(application) if application else name)
+        require(self._context.access, call, FleetRight.DEPLOY, prefix_of(application) if application else name)
         if not application:
             return [find_rows(machine, call, name).workload]
         running = [each for each in machine.workloads_of(application) if not each.is_stopped]

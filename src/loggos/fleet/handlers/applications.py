@@ -36,6 +36,7 @@ from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of
 from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.removal.commands import RevertKeepingSecrets
 from loggos.fleet.workloads import WorkloadSpec
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{0,64}")
@@ -140,7 +141,7 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         for later in self.releases_of(name):
             if later.number > target.number:
                 self.releases.put(replace(later, is_withdrawn=True))
-        secrets = self._restore_secrets(target)
+        secrets = [] if isinstance(command, RevertKeepingSecrets) else self._restore_secrets(target)
         reason = f"revert to release {target.number}" + (f", also of {', '.join(secrets)}" if secrets else "")
         draft = AppRelease(name, 0, target.members, reason, command.user, restores=target.number, commit=target.commit)
         number = self._add_release(replace(draft, commands_since=target.commands_since, pages=target.pages), index, stamps)

@@ -14,11 +14,10 @@ from loggos.fleet.bounds import APPLICATIONS_MAX, clipped
 from loggos.fleet.commands import Apply
 from loggos.fleet.handlers.applications import ApplicationHandlers
 from loggos.fleet.postgres.names import SEED_PREFIX
-from loggos.fleet.removal.commands import SHARED, DestroyApplication, Destruction, ReportDestruction, seeded_databases
+from loggos.fleet.removal.commands import SHARED, DestroyApplication, Destruction, ReportDestruction, hosts_of, seeded_databases
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.validation import is_name
 from loggos.fleet.workloads import WorkloadSpec
-from loggos.protocols.routes import split_route
 
 DESTRUCTIONS_MAX: Final = 10 * APPLICATIONS_MAX  # their rows pile up while a node is down
 
@@ -38,8 +37,7 @@ class DestructionHandlers(ApplicationHandlers):
         if self.is_being_destroyed(name):
             return 0
         self.check_destruction(command)
-        specs = [each.spec for each in self.revisions if each.spec.application == name]
-        hosts = {split_route(route).host for spec in specs for route in spec.proxied} - {""}
+        hosts = hosts_of(each.spec for each in self.revisions if each.spec.application == name)
         if name in self.applications:
             self._stop_application(StopApplication(name, True, command.user), index, stamps)
         pending = (SHARED, *sorted(self.nodes.keys()))

@@ -20,6 +20,7 @@ from loggos.fleet.bounds import (
     SECRETS_MAX,
     clipped,
 )
+from loggos.fleet.buckets import is_preview_bucket
 from loggos.fleet.commands import RESEAL_LEVEL, Admit, RemoveSecret, Reseal, SeedDatabase, SetSecret
 from loggos.fleet.handlers.releases import ReleaseHandlers
 from loggos.fleet.managed.registry import managed_of
@@ -69,6 +70,10 @@ class SecretHandlers(ReleaseHandlers):
         managed = managed_of(spec)
         if managed.archive(spec.name) and not spec.acts_for_submitter:
             submitter = NODE_USER  # lends only the archive, which must outlast every user
+        application = self.applications.get(spec.application)
+        has_own_bucket = application is not None and application.is_preview and is_preview_bucket(spec.application, spec.bucket)
+        if has_own_bucket and not spec.acts_for_submitter:
+            submitter = NODE_USER  # lends only that bucket
         znodes = managed.znodes(spec.name)
         self.emit(TaskAdmitted(task.id, user, command.verifier, roles, submitter, spec.may_submit, znodes))
         return 0

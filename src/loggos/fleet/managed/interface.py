@@ -161,6 +161,10 @@ class Managed:
         """Return the key and the reason if the data of a stable revision cannot run under the `wanted` one."""
         return None
 
+    def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
+        """Return how a change of its settings would delete data, in words that can follow "may not", or ""."""
+        return ""
+
     def warnings(self, spec: WorkloadSpec) -> Iterable[str]:
         """Return what `apply` should say about a valid specification."""
         return ()

@@ -12,6 +12,7 @@ from typing import Final
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
+from loggos.fleet.postgres.rules import RETENTION_DAYS
 from loggos.fleet.postgres.archive import SEGMENT_BYTES, Archive, BaseBackup
 from loggos.fleet.postgres.archive_status import ArchiveStatus, utc_text
 from loggos.fleet.postgres.damage import NAMED_MAX, damaged_files
@@ -19,7 +20,6 @@ from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.programs import DatabaseError
 
 DAY_MS: Final = 86_400_000  # between base backups
-RETENTION_DAYS: Final = 7
 STATUS_S: Final = 15
 CATALOG_S: Final = 600  # between two readings of the archive, and so between the attempts at a base backup
 RECHECK_MS: Final = 3_600_000  # between the checks of damaged pages, which a user may have repaired

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import archive_bucket, login_variables, namespace_of
 from loggos.fleet.postgres.role_rules import role_problem
-from loggos.fleet.postgres.rules import version_change_problem
+from loggos.fleet.postgres.rules import RETENTION_DAYS, version_change_problem
 
 if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
@@ -39,6 +39,10 @@ class _Postgres(Managed):
             return None
         problem = version_change_problem(wanted.name, present.postgres.version, wanted.postgres.version)
         return ("version", problem) if problem else None
+
+    def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
+        before, after = ((spec.postgres and spec.postgres.retention_days) or RETENTION_DAYS for spec in (present, wanted))
+        return f"lower the retention of {present.name}, and so delete part of its archive" if after < before else ""
 
     def warnings(self, spec: WorkloadSpec) -> Iterator[str]:
         if spec.count == 2:

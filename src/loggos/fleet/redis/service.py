@@ -29,6 +29,11 @@ class _Redis(Managed):
     def describes(self, spec: WorkloadSpec) -> bool:
         return spec.redis is not None
 
+    def loss(self, present: WorkloadSpec, wanted: WorkloadSpec) -> str:
+        if wanted.redis != present.redis or wanted.resources.memory_mib < present.resources.memory_mib:
+            return f"change the settings or lower the memory of {present.name}, and so perhaps evict its keys"
+        return ""
+
     def client_variables(self, prefix: str, *, is_only: bool) -> Iterable[str]:
         return login_variables(prefix, "", "", "", "", is_only=is_only)
 

@@ -9,15 +9,18 @@ The row is dropped with the last report. After step 3 the name can be used again
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
-from loggos.fleet.applications import prefix_of
+from loggos.fleet.applications import RevertApplication, prefix_of
 from loggos.fleet.postgres.names import SEED_PREFIX
+from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.tables import FleetTables
+    from loggos.fleet.workloads import WorkloadSpec
 
 SHARED: Final = 0  # in place of a node: step 3
 
@@ -50,6 +53,10 @@ class ReportDestruction(Command, frozen=True, tag=151):
     failure: str = ""
 
 
+class RevertKeepingSecrets(RevertApplication, frozen=True, tag=152):
+    """The revert of a user who may remove no secret. As after a failed release, only the replicas get the earlier values."""
+
+
 def seeded_databases(tables: FleetTables, application: str) -> list[str]:
     """Return the databases that an application has or had. The seed of their passwords stays when they are removed."""
     start = SEED_PREFIX + prefix_of(application)
@@ -59,3 +66,8 @@ def seeded_databases(tables: FleetTables, application: str) -> list[str]:
 def has_data(tables: FleetTables, application: str) -> bool:
     """Return whether there are volumes, or may be a database's archive, under an application's name."""
     return tables.has_volumes(prefix_of(application)) or bool(seeded_databases(tables, application))
+
+
+def hosts_of(specs: Iterable[WorkloadSpec]) -> set[str]:
+    """Return the hosts at which the proxy serves some workloads and their buckets."""
+    return {split_route(route).host for spec in specs for route in spec.proxied} - {""}

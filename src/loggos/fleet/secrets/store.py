@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.api.calls import FleetRight, allows, commit, require
+from loggos.fleet.api.admission import require_rights_to_run
+from loggos.fleet.api.calls import FleetRight, allows, commit, require, require_submit
 from loggos.fleet.applications import APPLICATIONS_LEVEL, INSTALLER_PREFIX, ChangeSecrets, prefix_of, scope_of
 from loggos.fleet.commands import RESEAL_LEVEL, RemoveSecret, Reseal, SetSecret
 from loggos.fleet.postgres.names import SEED_PREFIX
@@ -60,8 +61,8 @@ class SecretStore:
         self._context = context
         self._keys = keys
         self.routes = {
-            "secret.set": Route(FleetRight.SUBMIT, Value, self._set),
-            "secret.change": Route(FleetRight.SUBMIT, Changes, self._change),
+            "secret.set": Route(FleetRight.DEPLOY, Value, self._set),
+            "secret.change": Route(FleetRight.DEPLOY, Changes, self._change),
             "secret.list": Route(FleetRight.VIEW, Arguments, self._list),
             "secret.remove": Route(FleetRight.SUBMIT, Name, self._remove),
         }
@@ -137,8 +138,9 @@ class SecretStore:
         if not 0 < len(arguments.value) <= VALUE_BYTES_MAX:
             raise ApiError(f"a secret has 1 to {VALUE_BYTES_MAX:,} bytes, but this value has {len(arguments.value):,}")
         if context.machine.releases_of(scope_of(name)):
-            require(context.access, call, FleetRight.SUBMIT, prefix_of(scope_of(name)))
+            require(context.access, call, FleetRight.DEPLOY, prefix_of(scope_of(name)))
             _check_own(name.partition(".")[2], arguments.value)
+        self._require_right_to_set(call, name)
         sealed = seal(name, arguments.value, self._keys(), context.env.entropy.token(NONCE_BYTES))
         await commit(context, SetSecret(name, sealed, call.principal.name, arguments.is_temporary))
         context.access.record_administration(call.principal, "set secret", call.client, name=name)
@@ -148,15 +150,18 @@ class SecretStore:
     async def _change(self, call: Call, arguments: Changes) -> dict[str, Any]:
         """Change an application's secrets in one command. A value that is already stored makes no release."""
         application, context = arguments.application, self._context
-        require(context.access, call, FleetRight.SUBMIT, prefix_of(application))
+        require(context.access, call, FleetRight.DEPLOY, prefix_of(application))
         for name in (*arguments.values, *arguments.removed):
-            require(context.access, call, FleetRight.SUBMIT, scoped(application, name))
+            require(context.access, call, FleetRight.DEPLOY, scoped(application, name))
+        for name in (scoped(application, each) for each in arguments.removed):
+            require_submit(context, call, name, f"remove the secret {name[:80]}")
         if context.log.level < APPLICATIONS_LEVEL:
             raise ApiError(str(level_not_active_error("an application's secret", APPLICATIONS_LEVEL, context.log.level)))
         sealed = {}
         for own_name, value in sorted(arguments.values.items()):
             _check_own(own_name, value)
             if not self._holds(name := scoped(application, own_name), value):
+                self._require_right_to_set(call, name)
                 sealed[name] = seal(name, value, self._keys(), context.env.entropy.token(NONCE_BYTES))
         removed = tuple(scoped(application, name) for name in arguments.removed)
         command = ChangeSecrets(application, tuple(sealed.items()), removed, call.principal.name)
@@ -176,6 +181,16 @@ class SecretStore:
             "release": release,
             "is_deployed": bool(context.machine.releases_of(application)),
         }
+
+    def _require_right_to_set(self, call: Call, name: str) -> None:
+        """The right deploy only adds secrets, and none to a workload that acts for another user, which a variable can steer."""
+        context, machine = self._context, self._context.machine
+        if machine.secret_version(name):
+            require_submit(context, call, name, f"overwrite the secret {name}")
+        for workload in () if allows(call.principal, FleetRight.SUBMIT, name) else machine.workloads_of(scope_of(name)):
+            revision = machine.revisions[workload.name, workload.revision]
+            if revision.spec.application and revision.spec.acts_for_submitter:
+                require_rights_to_run(context.access, call, revision)
 
     def _holds(self, name: str, value: bytes) -> bool:
         try:

@@ -108,18 +108,9 @@ class CertificateApi:
                 raise CommandRejectedError(f"{limit}: try again then")
             value = msgspec.json.encode(replace(state, failure=replace(state.failure, retry_ms=0)))
             version = self._delivery.settings.rows[CERTIFICATE, host].version
-            await self._commit(PutSetting(CERTIFICATE, host, value, expected=version, user=call.principal.name))
+            await self._delivery.propose(PutSetting(CERTIFICATE, host, value, expected=version, user=call.principal.name))
             context.access.record_administration(call.principal, "retry certificate", call.client, name=host)
         return {"host": host}
-
-    async def _commit(self, command: PutSetting) -> None:
-        done: asyncio.Future[Outcome | None] = self._context.env.loop.create_future()
-        (await self._delivery.follow()).propose(SETTINGS, command.encoded(), done.set_result)
-        await asyncio.wait([done], timeout=OUTCOME_TIMEOUT_S)
-        if not done.done() or (outcome := done.result()) is None:
-            raise ApiError("the leader changed or did not respond: try again", 504)
-        if not outcome.is_done:
-            raise CommandRejectedError(outcome.reason)
 
     async def _readiness(self, call: Call, arguments: Challenge) -> Readiness:
         require(self._context.access, call, FleetRight.VIEW, PROXY)

@@ -19,6 +19,9 @@ import msgspec
 from loggos.base.errors import ConfigError, LoggosError, NotReadyError
 from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND
 from loggos.fleet.proxy.service import PROXY_SERVICE
+from loggos.base.state_machine import Command, CommandRejectedError, Outcome
+from loggos.fleet.agent.agent import OUTCOME_TIMEOUT_S
+from loggos.node.api import ApiError
 from loggos.node.log_listeners import BaseLogListener
 from loggos.operations.certificates.hosts import acme_of, own_pairs
 from loggos.operations.certificates.state import CERTIFICATE, HostKeys, host_states
@@ -73,6 +76,16 @@ class CertificateDelivery(BaseLogListener):
         if not self._starting.done():
             raise NotReadyError("the agent has not received the certificates from its node yet: try again")
         return self._log
+
+    async def propose(self, command: Command) -> None:
+        """Change the settings. Raises CommandRejectedError, NotReadyError, and ApiError if the outcome is unknown."""
+        done: asyncio.Future[Outcome | None] = self._agent.env.loop.create_future()
+        (await self.follow()).propose(SETTINGS, command.encoded(), done.set_result)
+        await asyncio.wait([done], timeout=OUTCOME_TIMEOUT_S)
+        if not done.done() or (outcome := done.result()) is None:
+            raise ApiError("the leader changed or did not respond: try again", 504)
+        if not outcome.is_done:
+            raise CommandRejectedError(outcome.reason)
 
     async def prepare(self, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:
         """Give the proxy its ports and certificates. This is a launch step."""

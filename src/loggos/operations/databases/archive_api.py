@@ -106,7 +106,7 @@ class ArchiveApi:
         for spec in arguments.specs:
             present = 0
             if spec.postgres and spec.postgres.version:
-                require(self._agent.access, call, FleetRight.SUBMIT, spec.name)
+                require(self._agent.access, call, FleetRight.DEPLOY, spec.name)
                 present = await self._data_version(spec.name)
                 if problem := version_change_problem(spec.name, present, spec.postgres.version):
                     return Submission(refusals=(Refusal(spec.name, "version", problem),))

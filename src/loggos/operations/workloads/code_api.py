@@ -60,8 +60,8 @@ class CodeApi:
         self._directory = directory
         self._uploads: dict[tuple[str, str, int], _Upload] = {}
         self.routes: Routes = {
-            "code.target": Route(FleetRight.SUBMIT, Arguments, self._target),
-            "code.upload": Route(FleetRight.SUBMIT, Chunk, self._upload),
+            "code.target": Route(FleetRight.DEPLOY, Arguments, self._target),
+            "code.upload": Route(FleetRight.DEPLOY, Chunk, self._upload),
         }
 
     async def _target(self, call: Call, _: Arguments) -> dict[str, str]:

@@ -63,7 +63,7 @@ class ImageApi:
     def __init__(self, context: Agent, store: CodeStore) -> None:
         self._context = context
         self._store = store
-        self.routes: Routes = {"image.targets": Route(FleetRight.SUBMIT, ForWorkload, self._targets)}
+        self.routes: Routes = {"image.targets": Route(FleetRight.DEPLOY, ForWorkload, self._targets)}
         context.answer(HOST, bool, self._answer_host)
 
     async def _answer_host(self, _: bool) -> ImageHost:
@@ -75,7 +75,7 @@ class ImageApi:
     async def _targets(self, call: Call, arguments: ForWorkload) -> ImageTargets:
         context = self._context
         spec = arguments.spec
-        require(context.access, call, FleetRight.SUBMIT, spec.name)
+        require(context.access, call, FleetRight.DEPLOY, spec.name)
         is_valid = not any(map(constraint_problem, spec.constraints))
         nodes = sorted(node.node for node in context.machine.nodes if is_valid and admits(node, spec))
         answers, _ = await ask_all(context, lambda node: context.ask(node, HOST, True, ImageHost))
