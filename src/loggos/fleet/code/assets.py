@@ -52,8 +52,9 @@ def carry_assets(
             if time.monotonic() > deadline_s:
                 raise _LimitError(f"{SECONDS_MAX} s")
             with open_revision(number) as files:
-                if not target.add_revision(files):
-                    break  # so that a service without assets reads one archive, and not all
+                has_assets = target.add_revision(files)
+            if not has_assets and not target.uses_assets():
+                break  # so that a service without assets reads one archive, and not all
         except _LimitError as limit:
             log(f"Assets of revision {number} and before are left out, because adding them would take more than {limit}")
             break
@@ -85,16 +86,26 @@ class _Target:
             if self._is_asset(name):
                 has_assets = True
                 self._add(name, header.size, content)
-            elif not self._folders and _is_allowed(name) and may_be_hashed(name) and header.size <= space_bytes:
-                if not os.path.lexists(self._work / name):
-                    doubtful[name] = content.read()
-                    space_bytes -= header.size
+            elif header.size <= space_bytes and self._is_doubtful(name):
+                doubtful[name] = content.read()
+                space_bytes -= header.size
         has_hashes = {parent: self._has_hashed_files(parent) for parent in set(map(os.path.dirname, doubtful))}
         for name, data in doubtful.items():
             if has_hashes[os.path.dirname(name)]:
                 has_assets = True
                 self._add(name, len(data), BytesIO(data))
         return has_assets
+
+    def uses_assets(self) -> bool:
+        """Return whether the folder has a hashed file, or folders with assets were named."""
+        for parent, folders, names in os.walk(self._work):
+            if self._folders or any(map(is_hashed, names)):
+                return True
+            folders[:] = [name for name in folders if name != "node_modules"]
+        return False
+
+    def _is_doubtful(self, name: str) -> bool:
+        return not self._folders and may_be_hashed(name) and _is_allowed(name) and not os.path.lexists(self._work / name)
 
     def _is_asset(self, name: str) -> bool:
         if self._folders:

@@ -40,6 +40,8 @@ class ApplicationTable:
     def adopt(self, spec: WorkloadSpec, section: Section, *, has_folder: bool) -> WorkloadSpec:
         """Return a specification whose references stay within the application. Only a folder is built."""
         if not self.name:
+            if "assets" in section:
+                raise section.error("assets", "only an application keeps its earlier releases: add [application], or remove it")
             return spec
         secrets = tuple(self._own_secret(each, spec, section) for each in spec.secrets)
         spec = replace(spec, inherits_secrets="secrets" not in section)
