@@ -148,7 +148,13 @@ def delete_archive(
 
     Example: loggos db delete-archive shop.before
     """
-    confirm(f"This deletes the cluster's last copy of the data of {name}.", yes=yes)
+    from loggos.cli.fleet.destroy import data_of, should_ask
+
+    found = []
+    if should_ask(yes):
+        with fleet_client(cluster) as api:
+            found = [f"  {each}" for each in data_of(api, name) if each.kind == "archive"]
+    confirm(f"This deletes the cluster's last copy of the data of {name}.", *found, "Backups keep their copies.", yes=yes)
     with fleet_client(cluster) as api:
         api.call("db.delete_archive", name=name)
     print(json.dumps({"name": name}) if as_json else f"Deleted the archive of {name}.")

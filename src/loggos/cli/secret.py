@@ -17,12 +17,15 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.escaping import escape_controls
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
+from loggos.cli.fleet.destroy import inventory_lines, should_ask
 from loggos.cli.fleet.releasing import await_release, require_done
 from loggos.cli.fleet.rollout import ChangeOptions
-from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, command_group
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
+from loggos.cli.options import confirm
 from loggos.cli.tables import show
 from loggos.fleet.applications import prefix_of
 from loggos.fleet.fleet_file.application import parse_application_name
+from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.secrets.variables import as_variable, is_variable
 from loggos.security.sealing import VALUE_BYTES_MAX, Protection
 
@@ -160,6 +163,16 @@ def _change(options: ChangeOptions, app: str, **changes: object) -> None:
         require_done(*outcome)
 
 
+def _confirm_removal(cluster: str, name: str) -> None:
+    """Ask, unless there is no such secret, which the removal itself reports."""
+    with fleet_client(cluster) as api:
+        found = [each for each in api.call("secret.list")["secrets"] if each["name"] == name]
+    for secret in found:
+        goes = Item("secret", name, note="no command can show its value")
+        stays = tuple(Item("workload", each, note="it receives the secret at present") for each in secret["workloads"])
+        confirm(*inventory_lines(Inventory((goes,), stays)))
+
+
 def _print_changes(app: str, result: dict[str, Any]) -> None:
     changed = sorted(each["name"] for each in result["secrets"])
     for label, names in (("Set", changed), ("Removed", result["removed"]), ("Unchanged:", result["unchanged"])):
@@ -195,13 +208,15 @@ def ls(app: AppOption = "", cluster: ClusterOption = DEFAULT_CLUSTER, as_json: J
 
 
 @secret_app.command()
-def rm(options: ChangeOptions, name: SecretName, app: AppOption = "") -> None:
+def rm(options: ChangeOptions, name: SecretName, app: AppOption = "", yes: YesOption = False) -> None:
     """Remove a secret that no workload lists.
 
-    With --app, this waits for the release that takes the variable away.
+    With --app, this waits for the release that takes the variable away. On a terminal, it asks first.
 
     Example: loggos secret rm database
     """
+    if should_ask(yes):
+        _confirm_removal(options.cluster, prefix_of(app) + name if app else name)
     if app:
         _change(options, app, removed=[name])
         return

@@ -13,8 +13,10 @@ from loggos.base.sizes import format_size
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
+from loggos.cli.fleet.destroy import data_of, inventory_lines, should_ask
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
+from loggos.fleet.removal.views import Inventory
 from loggos.fleet.volumes.views import VolumeListing, VolumeView
 
 if TYPE_CHECKING:
@@ -50,6 +52,12 @@ def _selected(api: FleetClient, name: str, node: int | None) -> list[VolumeView]
         which = (f" of {name[:160]!r}" if name else "") + (f" on node {node}" if node else "")
         raise CommandError(Situation.NOT_FOUND, f"there is no volume{which}: `loggos volume ls` lists them")
     return volumes
+
+
+def _what_stays(api: FleetClient, volumes: Sequence[VolumeView]) -> Iterator[str]:
+    labels = {each.label for each in volumes}
+    data = (item for workload in sorted({each.workload for each in volumes}) for item in data_of(api, workload))
+    return inventory_lines(Inventory(stays=tuple(item for item in data if item.name not in labels)))
 
 
 @volume_app.command()
@@ -92,7 +100,8 @@ def rm(
         volumes = _selected(api, name, node)
         ids = [each.id for each in volumes]
         api.call_through_election("volume.remove", ids=ids, starts_empty=start_empty, is_dry_run=True)
-        confirm(*_table(volumes), f"The data of {text.counted(len(ids), 'volume')} will be deleted permanently.", yes=yes)
+        loss = f"The data of {text.counted(len(ids), 'volume')} will be deleted permanently."
+        confirm(*_table(volumes), loss, *(_what_stays(api, volumes) if should_ask(yes) else ()), yes=yes)
         api.call_through_election("volume.remove", ids=ids, starts_empty=start_empty)
     if as_json:
         text.print_json({"removed": volumes})

@@ -61,6 +61,11 @@ class Action(msgspec.Struct, frozen=True, kw_only=True):
         """Make the change with the user's clients, so that the cluster checks the user's rights."""
 
     @classmethod
+    def listing(cls, request: Request) -> Sequence[tuple[str, Sequence[object]]]:
+        """Return lists with headings that the dialog shows below the warning, such as what the action would delete."""
+        return ()
+
+    @classmethod
     def form_fields(cls, values: Mapping[str, str]) -> list[FormField]:
         """Return the fields of the dialog, with `values` or else their defaults."""
         hints = get_type_hints(cls, include_extras=True)

@@ -82,6 +82,7 @@ ACTIONS: Final[dict[str, type[Action]]] = {
     "restart-application": application_actions.RestartApplication,
     "stop-application": application_actions.StopApplication,
     "remove-application": application_actions.RemoveApplication,
+    "destroy-application": application_actions.DestroyApplication,
     "retry-certificate": application_actions.RetryCertificate,
     "scale": fleet_actions.Scale,
     "revert": fleet_actions.Revert,

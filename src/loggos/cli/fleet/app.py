@@ -5,6 +5,7 @@ from __future__ import annotations
 from loggos.cli.fleet.applications import apps, releases
 from loggos.cli.fleet.certificates import certificates
 from loggos.cli.fleet.changes import apply, revert, scale, stop
+from loggos.cli.fleet.destroy import destroy
 from loggos.cli.fleet.export import export
 from loggos.cli.fleet.init import init
 from loggos.cli.fleet.inspection import logs, ls, show, why
@@ -23,7 +24,7 @@ def fleet() -> None:
     """Do nothing. Without this callback, Typer would run a group's only command without its name."""
 
 
-for command in (init, apply, scale, revert, restart, start, stop):
+for command in (init, apply, scale, revert, restart, start, stop, destroy):
     fleet_app.command(rich_help_panel="Change")(command)
 fleet_app.command("exec", rich_help_panel="Change")(exec_command)
 for view in (apps, releases, ls, show, why, logs, history, certificates):

@@ -16,10 +16,12 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.certificates import show_certificates
+from loggos.cli.fleet.destroy import confirm_removal, should_ask
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
 from loggos.cli.fleet.run import call_apply
+from loggos.cli.framework import YesOption
 from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
@@ -277,17 +279,18 @@ def stop(
     options: ChangeOptions,
     names: Annotated[list[str], Argument(metavar="NAME", help="Applications, services or tasks")],
     remove: Annotated[bool, Option("--remove", help="Also forget their revisions, history and logs")] = False,
+    yes: YesOption = False,
 ) -> None:
     """Stop applications, services, tasks and schedules.
 
     Replicas finish their requests first. `loggos fleet apply` starts them again. --remove deletes an application's secrets too.
-    Volumes stay until `loggos volume rm` deletes them.
+    Volumes stay until `loggos volume rm` or `loggos fleet destroy` deletes them. On a terminal, --remove asks first.
 
     Example: loggos fleet stop api worker
     """
     names = list(dict.fromkeys(names))
     with fleet_client(options.cluster) as api:
-        members = _request_stop(api, names, is_removed=remove)
+        members = _request_stop(api, names, is_removed=remove, asks=remove and should_ask(yes))
         watched = [] if options.detach else [workload for name in names for workload in members[name]]
         is_done: Callable[[Status], bool] = lambda status: not remove and status.state != "stopping"
         progress = None if options.as_json else Progress(only_state="stopping")
@@ -305,12 +308,14 @@ def stop(
             _fail_with_causes(api, status, f"{status.name} is still stopping after --timeout", options.as_json)
 
 
-def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool) -> dict[str, list[str]]:
+def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool, asks: bool) -> dict[str, list[str]]:
     """Ask the cluster to stop applications and workloads, and return the workloads that each name stands for."""
     applications = {name: find_application(api, name, awaits_leader=True) for name in names}
     for name, application in applications.items():
         if application is None:
             api.call_through_election("fleet.show", name=name)  # A mistyped name should stop nothing.
+    if asks:
+        confirm_removal(api, [f"{found.name}." if found else name for name, found in applications.items()])
     for name, application in applications.items():
         try:
             if application is None:

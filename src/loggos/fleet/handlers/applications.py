@@ -35,8 +35,8 @@ from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of
-from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.removal.commands import RevertKeepingSecrets
+from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import WorkloadSpec
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{0,64}")

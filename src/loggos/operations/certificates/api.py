@@ -9,8 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
-from loggos.base.state_machine import CommandRejectedError, Outcome
-from loggos.fleet.agent.agent import OUTCOME_TIMEOUT_S
+from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.calls import FleetRight, allows, require
 from loggos.fleet.bounds import WORKLOADS_MAX
@@ -21,7 +20,7 @@ from loggos.operations.certificates import hosts
 from loggos.operations.certificates.delivery import SERVES_CHALLENGE, CertificateDelivery
 from loggos.operations.certificates.state import CERTIFICATE, READINESS_ROUTE, HostState, Readiness, host_states
 from loggos.operations.certificates.views import CertificateList, CertificateView, ordered_view, utc
-from loggos.operations.settings import SETTINGS, PutSetting
+from loggos.operations.settings import PutSetting
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

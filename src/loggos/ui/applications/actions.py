@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 import msgspec
 
+from loggos.base.errors import InputError
 from loggos.fleet.applications import prefix_of
-from loggos.ui.actions import Action, Done
+from loggos.fleet.removal.views import Inventory
+from loggos.ui.actions import Action, Done, Input
+from loggos.ui.failures import EXPECTED_ERRORS, describe
 from loggos.ui.fleet.actions import restart
 from loggos.ui.request import Request, link
 
@@ -76,6 +80,15 @@ class StopApplication(_OnApplication, frozen=True):
         return Done(f"Stopping {self.name}.")
 
 
+def _inventory(request: Request, *, is_destroyed: bool) -> Sequence[tuple[str, Sequence[object]]]:
+    try:
+        with request.clients.fleet() as fleet:
+            found = fleet.call("app.inventory", name=prefix_of(request.parameters.get("name", "")), is_destroyed=is_destroyed)
+    except EXPECTED_ERRORS as error:
+        return [("What goes cannot be listed:", [describe(error)])]
+    return msgspec.convert(found, Inventory).sections()
+
+
 class RemoveApplication(_OnApplication, frozen=True):
     """Stops an application, and deletes all that the fleet stores about it."""
 
@@ -83,12 +96,38 @@ class RemoveApplication(_OnApplication, frozen=True):
     BUTTON = "Remove"
     WARNING = "The workloads, releases, logs and secrets of {name} are deleted. This cannot be undone"
 
+    @classmethod
+    def listing(cls, request: Request) -> Sequence[tuple[str, Sequence[object]]]:
+        return _inventory(request, is_destroyed=False)
+
     def command(self) -> list[str]:
         return ["fleet", "stop", self._argument, "--remove"]
 
     def run(self, request: Request) -> Done:
         self._call(request, "app.stop", is_removed=True)
         return Done(f"Removing {self.name}.", "/applications")
+
+
+class DestroyApplication(_OnApplication, frozen=True):
+    """Removes an application together with its data."""
+
+    TITLE = "Destroy {name}"
+    BUTTON = "Destroy"
+    WARNING = "{name} is deleted with all of its data. This cannot be undone"
+    typed: Annotated[str, Input("Its name")]
+
+    @classmethod
+    def listing(cls, request: Request) -> Sequence[tuple[str, Sequence[object]]]:
+        return _inventory(request, is_destroyed=True)
+
+    def command(self) -> list[str]:
+        return ["fleet", "destroy", self.name]
+
+    def run(self, request: Request) -> Done:
+        if self.typed != self.name:
+            raise InputError(f"type {self.name} to destroy it")
+        self._call(request, "app.destroy")
+        return Done(f"Destroying {self.name}.", "/applications")
 
 
 class RetryCertificate(Action, frozen=True):
