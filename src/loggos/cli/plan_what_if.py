@@ -29,6 +29,7 @@ def what_if(
     add_node: Annotated[list[str] | None, typer.Option(metavar="[N|SIZE]", help=_ADD_HELP)] = None,
     load: Annotated[str, typer.Option(metavar="FACTOR", help="A multiple of the busy load, such as 3x")] = "1x",
     file: Annotated[Path | None, typer.Option(help="This fleet file is applied first")] = None,
+    env: Annotated[str | None, typer.Option(metavar="NAME", help="This environment of the fleet file is applied")] = None,
     cluster: ClusterOption = DEFAULT_CLUSTER,
     as_json: JsonOption = False,
 ) -> None:
@@ -58,8 +59,8 @@ def what_if(
     changes = []
     with fleet_client(cluster) as api:
         state = impact.read_any_cluster(api, read_holdings(partial(impact.admin_client, cluster)))
-        if file is not None:
-            specs, queues, submission = try_file(api, file)
+        if file is not None or env is not None:
+            specs, queues, submission = try_file(api, file or Path(), env)
             changes = read_changes(api, specs, submission.workloads)
             state = with_peaks(state, changes)
             specs = with_proxy(state.tables, specs)

@@ -24,7 +24,7 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, Yes
 from loggos.cli.options import confirm
 from loggos.cli.tables import show
 from loggos.fleet.applications import prefix_of
-from loggos.fleet.fleet_file.application import parse_application_name
+from loggos.fleet.fleet_file.application import DERIVED_CHARS_MAX, parse_application_name
 from loggos.fleet.removal.views import Inventory, Item
 from loggos.fleet.secrets.variables import as_variable, is_variable
 from loggos.security.sealing import VALUE_BYTES_MAX, Protection
@@ -146,7 +146,7 @@ def is_uploaded(file: Path) -> bool:
 
 def _change(options: ChangeOptions, app: str, **changes: object) -> None:
     """Change an application's secrets, and follow the release unless detached."""
-    parse_application_name(app)
+    parse_application_name(app, DERIVED_CHARS_MAX)
     with fleet_client(options.cluster) as api:
         result = api.call_through_election("secret.change", is_repeatable=False, application=app, **changes)
         if any(each["protection"] == Protection.NONE for each in result["secrets"]):

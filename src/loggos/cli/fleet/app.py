@@ -6,6 +6,7 @@ from loggos.cli.fleet.applications import apps, releases
 from loggos.cli.fleet.certificates import certificates
 from loggos.cli.fleet.changes import apply, revert, scale, stop
 from loggos.cli.fleet.destroy import destroy
+from loggos.cli.fleet.environments import expire, promote
 from loggos.cli.fleet.export import export
 from loggos.cli.fleet.init import init
 from loggos.cli.fleet.inspection import logs, ls, show, why
@@ -26,6 +27,8 @@ def fleet() -> None:
 
 for command in (init, apply, scale, revert, restart, start, stop, destroy):
     fleet_app.command(rich_help_panel="Change")(command)
+for change in (promote, expire):
+    fleet_app.command(rich_help_panel="Change")(change)
 fleet_app.command("exec", rich_help_panel="Change")(exec_command)
 for view in (apps, releases, ls, show, why, logs, history, certificates):
     fleet_app.command(rich_help_panel="Inspect")(view)

@@ -66,7 +66,7 @@ def apps(cluster: ClusterOption = DEFAULT_CLUSTER, as_json: JsonOption = False) 
         print("There are no applications. Deploy a project with `loggos fleet init` and `loggos fleet apply`.")
     else:
         rows = [_application_row(each, listing.wall_ms) for each in listing.applications]
-        print(*text.table(("name", "state", "release", "ready", "changed", "routes"), rows), sep="\n")
+        print(*text.table(("name", "state", "release", "ready", "changed", "environment", "expires", "routes"), rows), sep="\n")
         for each in listing.applications:
             if each.latest.failure:
                 print("", text.wrapped(f"{each.name}: {_standing(each)}. See `loggos fleet why {each.name}`."), sep="\n")
@@ -76,7 +76,11 @@ def _application_row(application: ApplicationView, wall_ms: int) -> tuple[str, .
     services = [each for each in application.workloads if each.kind == "service" and each.state != "stopped"]
     ready = f"{sum(each.ready for each in services)}/{sum(each.wanted for each in services)}" if services else ""
     age = f"{text.duration(wall_ms - application.latest.wall_ms)} ago"
-    return application.name, application.state, str(application.good or ""), ready, age, ", ".join(application.routes)
+    mark = application.environment
+    variant = f"{'preview' if mark.branch else mark.name} of {mark.base}" if mark else ""
+    expiry = f"in {text.duration(max(mark.expires_wall_ms - wall_ms, 0))}" if mark and mark.branch else ""
+    routes = ", ".join(application.routes)
+    return application.name, application.state, str(application.good or ""), ready, age, variant, expiry, routes
 
 
 def releases(
@@ -136,6 +140,9 @@ def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) 
         text.print_json(msgspec.structs.asdict(details) | {"objectives": standings})
         return
     print(_headline(application) + caveat(standings), end="\n\n")
+    if mark := application.environment:
+        expiry = f", which expires at {text.moment(mark.expires_wall_ms, with_zone=True)}" * bool(mark.branch)
+        print(text.wrapped(f"It is the {mark.label}{expiry}."), end="\n\n")
     commit = _describe_commit(next((each.commit for each in details.releases if each.number == application.good), None))
     for label, value in (("project", application.project), ("commit", commit), ("routes", ", ".join(application.routes))):
         if value:

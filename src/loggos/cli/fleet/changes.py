@@ -17,6 +17,7 @@ from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.certificates import show_certificates
 from loggos.cli.fleet.destroy import confirm_removal, should_ask
+from loggos.cli.fleet.choice import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
@@ -31,6 +32,7 @@ from loggos.fleet.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scop
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
+    from loggos.fleet.applications import Environment
     from loggos.fleet.fleet_file.reader import FleetFile
 
 _NOT_FOUND: Final = 404
@@ -53,6 +55,10 @@ def apply(
     dry_run: Annotated[bool, Option("--dry-run", help="Show the old and new values, and whether they fit")] = False,
     vendor: Annotated[bool, Option("--vendor", help="Upload the requirements' wheels, for nodes without an index")] = False,
     replace: Annotated[bool, Option("--replace", help="Take over another project's names; start renamed volumes empty")] = False,
+    env: EnvOption = None,
+    preview: PreviewOption = None,
+    host: HostOption = None,
+    expires: ExpiresOption = None,
 ) -> None:
     """Deploy the services, tasks and queues of a fleet file.
 
@@ -61,17 +67,16 @@ def apply(
     are. After Ctrl-C or --timeout, the rollout continues.
 
     An application's file is one release: its release command runs first, all services are reverted if one fails, and the
-    application's workloads that the file does not name are removed.
+    application's workloads that the file does not name are removed. --env and --preview deploy a separate application.
 
     Example: loggos fleet apply fleet.toml
     """
-    from loggos.balance.policies import POLICIES
     from loggos.fleet.fleet_file.commit import commit_of
     from loggos.fleet.fleet_file.identity import project_of
-    from loggos.fleet.fleet_file.reader import read_fleet_file
     from loggos.operations.workloads.uploads import upload_sources
 
-    read = read_fleet_file(file, POLICIES)
+    read = read_chosen(file, env, preview, host, expires)
+    read = without_shared_tables(read, options.as_json) if read.environment else read
     claim: dict[str, Any] = {"project": project_of(read), "may_replace": replace}
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
@@ -80,36 +85,57 @@ def apply(
         if read.application:
             _warn_of_hidden_variables(api, read)
             claim |= {"commit": commit} if (commit := commit_of(read, warn)) else {}
-        submission = _submit(api, read, specs, claim, is_dry_run=dry_run)
-        for warning in submission.warnings:
-            warn(warning)
-        if not options.as_json:
-            _show_applied(submission, [queue.name for queue in read.queues], is_dry_run=dry_run)
-        if dry_run:
-            from loggos.cli.fleet.fit import finish_dry_run
-
-            finish_dry_run(api, options.cluster, specs, read.queues, submission, as_json=options.as_json)
-        elif submission.application:
-            _finish_release(api, submission, options)
-        else:
-            _finish(api, submission.workloads, options)
-        if not (options.detach or dry_run):
-            _check_ports(api, specs)
-        routes = [route for spec in specs for route in spec.proxied]
-        if routes and not (options.detach or dry_run or options.as_json):
-            _show_routes(api, routes)
-        if not options.as_json:
-            show_certificates(api, specs, is_dry_run=dry_run)
+        release_file(api, read, specs, claim, options, is_dry_run=dry_run)
 
 
-def try_file(api: FleetClient, file: Path) -> tuple[Sequence[WorkloadSpec], Sequence[QueueSpec], Submission]:
+def release_file(
+    api: FleetClient,
+    read: FleetFile,
+    specs: Sequence[WorkloadSpec],
+    claim: dict[str, Any],
+    options: ChangeOptions,
+    *,
+    is_dry_run: bool,
+) -> None:
+    """Submit a file's complete specifications with the further arguments `claim`, and follow them. Raises CommandError."""
+    submission = _submit(api, read, specs, claim, is_dry_run=is_dry_run)
+    for warning in submission.warnings:
+        warn(warning)
+    if read.environment and not options.as_json:
+        _show_environment(read.application, read.environment)
+    if not options.as_json:
+        _show_applied(submission, [queue.name for queue in read.queues], is_dry_run=is_dry_run)
+    if is_dry_run:
+        from loggos.cli.fleet.fit import finish_dry_run
+
+        finish_dry_run(api, options.cluster, specs, read.queues, submission, as_json=options.as_json)
+    elif submission.application:
+        _finish_release(api, submission, options)
+    else:
+        _finish(api, submission.workloads, options)
+    if not (options.detach or is_dry_run):
+        _check_ports(api, specs)
+    routes = [route for spec in specs for route in spec.proxied]
+    if routes and not (options.detach or is_dry_run or options.as_json):
+        _show_routes(api, routes)
+    if not options.as_json:
+        show_certificates(api, specs, is_dry_run=is_dry_run)
+
+
+def _show_environment(name: str, environment: Environment) -> None:
+    expiry = f" It is deleted with its data {text.duration(environment.lifetime_ms)} after its last apply."
+    print(text.wrapped(f"{name} is the {environment.label}.{expiry if environment.branch else ''}"))
+
+
+def try_file(
+    api: FleetClient, file: Path, env: str | None = None
+) -> tuple[Sequence[WorkloadSpec], Sequence[QueueSpec], Submission]:
     """Return a fleet file's workloads and queues, and what applying them would do. Raises what `apply --dry-run` raises."""
-    from loggos.balance.policies import POLICIES
     from loggos.fleet.fleet_file.identity import project_of
-    from loggos.fleet.fleet_file.reader import read_fleet_file
     from loggos.operations.workloads.uploads import upload_sources
 
-    read = read_fleet_file(file, POLICIES)
+    read = read_chosen(file, env)
+    read = without_shared_tables(read, as_json=True) if read.environment else read
     specs = upload_sources(read, api, is_dry_run=True)
     return specs, read.queues, _submit(api, read, specs, {"project": project_of(read), "may_replace": False}, is_dry_run=True)
 
@@ -151,9 +177,12 @@ def _submit(
     api: FleetClient, file: FleetFile, specs: Sequence[WorkloadSpec], claim: dict[str, Any], *, is_dry_run: bool
 ) -> Submission:
     arguments = {"specs": specs, "queues": file.queues, "is_dry_run": is_dry_run}
+    arguments |= {"environment": file.environment} if file.environment else {}
     try:
         result = call_apply(api, **arguments, **claim)
     except AdminError as error:
+        if "unknown field `environment`" in str(error):
+            raise CommandError(Situation.NEGATIVE_RESULT, "this cluster knows no environments: upgrade all nodes") from None
         if "unknown field `commit`" in str(error):  # an agent of 0.15.0
             return _submit(api, file, specs, {key: claim[key] for key in claim.keys() - {"commit"}}, is_dry_run=is_dry_run)
         if "unknown field `project`" not in str(error):

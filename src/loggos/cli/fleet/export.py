@@ -8,6 +8,7 @@ from typing import Annotated
 from typer import Argument, Option
 
 from loggos.cli.fleet import text
+from loggos.cli.fleet.choice import EnvOption, read_chosen
 from loggos.cli.framework import JsonOption
 
 
@@ -16,6 +17,7 @@ def export(
     file: Annotated[Path, Argument(metavar="FILE", help="A fleet file, or a folder with fleet.toml")] = Path("."),
     image: Annotated[str, Option(metavar="NAME", help="The image's name in a registry [default: FOLDER:1]")] = "",
     force: Annotated[bool, Option("--force", help="Replace files that exist")] = False,
+    env: EnvOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Write a Dockerfile and Kubernetes manifests, and list what does not carry over.
@@ -24,11 +26,9 @@ def export(
 
     Example: loggos fleet export fleet.toml --to deploy --image registry.example.org/shop:1
     """
-    from loggos.balance.policies import POLICIES
     from loggos.fleet.export import bundle
-    from loggos.fleet.fleet_file.reader import read_fleet_file
 
-    exported = bundle.export(read_fleet_file(file, POLICIES), to, image)
+    exported = bundle.export(read_chosen(file, env), to, image)
     exported.write(may_overwrite=force)
     if as_json:
         found = [difference._asdict() for difference in exported.differences]

@@ -35,6 +35,7 @@ def application_view(machine: FleetStateMachine, application: Application, viewe
         project=owner.project.label if owner else "",
         routes=tuple(dict.fromkeys(route for each in workloads if not each.is_removed for route in machine.spec_of(each).routes)),
         workloads=statuses,
+        environment=application.environment,
     )
 
 

@@ -12,7 +12,8 @@ from loggos.fleet.agent.closed_ports import with_closed_ports
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
 from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
-from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, ReleaseChanges, ReleaseView
+from loggos.fleet.api.environments import promotable
+from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
 from loggos.fleet.applications import Application, RevertApplication, StopApplication, prefix_of
 from loggos.fleet.release_rules import revert_target
 from loggos.fleet.removal.commands import RevertKeepingSecrets
@@ -69,6 +70,7 @@ class ApplicationApi:
             "app.list": Route(FleetRight.VIEW, Arguments, self._list),
             "app.show": Route(FleetRight.VIEW, Show, self._show),
             "app.changes": Route(FleetRight.VIEW, OfRelease, self._changes),
+            "app.promotable": Route(FleetRight.DEPLOY, OfRelease, self._promotable),
             "app.revert": Route(FleetRight.DEPLOY, RevertTo, self._revert),
             "app.stop": Route(FleetRight.REMOVE, StopAll, self._stop),
         }
@@ -110,6 +112,9 @@ class ApplicationApi:
         if release is None:
             raise ApiError(f"{name} has no release {arguments.release}: `loggos fleet releases {name}` lists them", 404)
         return release_changes(machine, release, call.principal)
+
+    async def _promotable(self, call: Call, arguments: OfRelease) -> Promotable:
+        return promotable(self._context, call, arguments.application, arguments.release)
 
     async def _revert(self, call: Call, arguments: RevertTo) -> ReleaseView:
         machine, access = self._context.machine, self._context.access

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from loggos.fleet.applications import GitCommit
+from loggos.fleet.applications import Environment, GitCommit
 from loggos.fleet.table_rows import NodeOffer
 from loggos.fleet.workloads import WorkloadSpec
 
@@ -271,6 +271,18 @@ class ApplicationView(View, frozen=True):
     project: str
     routes: tuple[str, ...]
     workloads: tuple[Status, ...]
+    environment: Environment | None = None
+
+
+class Promotable(View, frozen=True):
+    """A release that was done. The code of its specifications names the artifacts that they ran."""
+
+    number: int
+    specs: tuple[WorkloadSpec, ...]
+    commit: GitCommit | None
+    is_withdrawn: bool
+    latest: int  # the application's latest release
+    latest_state: str
 
 
 class ApplicationListing(View, frozen=True):

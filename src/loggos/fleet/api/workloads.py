@@ -24,6 +24,7 @@ from loggos.fleet.api.admission import (
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
 from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.api.environments import Variation
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
@@ -31,6 +32,7 @@ from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
 from loggos.fleet.applications import (
     APPLICATIONS_LEVEL,
     Deploy,
+    Environment,
     GitCommit,
     Project,
     is_release_command,
@@ -80,6 +82,8 @@ class Submit(Arguments, frozen=True):
     project: Project | None = None  # without one, no owner is checked or changed
     may_replace: bool = False  # the workloads of another project
     commit: GitCommit | None = None
+    environment: Environment | None = None
+    promoted: tuple[str, int] | None = None  # the application and the release whose artifacts the specifications have
 
 
 class ListWorkloads(Arguments, frozen=True):
@@ -204,11 +208,14 @@ class WorkloadApi:
             if machine.queues.get(queue.name) != queue:
                 require(access, call, FleetRight.DEPLOY, queue.name)
         specs = tuple(with_inherited_roles(spec, call.principal) for spec in arguments.specs)
+        variation = Variation(self._context, call, arguments)
+        arguments = variation.arguments
         project, refusals = self._claim(arguments)
         user = call.principal.name
         command = Deploy((*specs, *self._missing_proxy(specs)), arguments.queues, user, project, owners_term(machine, specs))
         if self._context.log.level >= RELEASES_LEVEL:
-            command = msgspec.structs.replace(command, commit=arguments.commit)
+            command = variation.completed(msgspec.structs.replace(command, commit=arguments.commit))
+            refusals = refusals or list(variation.refusals(command))
         if not arguments.may_replace and not refusals:
             refusals += foreign_volumes(machine, specs, user)
             refusals += renamed_volumes(machine, specs, machine.released_application(specs))
@@ -229,6 +236,7 @@ class WorkloadApi:
             key = "" if error.workload in BUILT_IN and error.key == "secrets" else error.key  # other keys name its secrets
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
         submission = self._outlook(stored, command)
+        submission = msgspec.structs.replace(submission, warnings=(*submission.warnings, *variation.warnings(command)))
         given = stored[: len(specs)]
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}

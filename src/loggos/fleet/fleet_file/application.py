@@ -20,6 +20,7 @@ from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
 APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables")
 RELEASE_KEYS: Final = ("command", "timeout", *SHARED_KEYS)
 APPLICATION_CHARS_MAX: Final = 30  # leaves half of a full name to a workload or secret
+DERIVED_CHARS_MAX: Final = 45  # of an environment or a preview of such an application
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +70,11 @@ class ApplicationTable:
         return SecretRef(scoped(self.name, listed.name), variable=variable)
 
 
-def parse_application_name(value: object) -> str:
+def parse_application_name(value: object, chars_max: int = APPLICATION_CHARS_MAX) -> str:
     """Return the name of an application. Raises InputError."""
     name = parse_name(value)
-    if len(name) > APPLICATION_CHARS_MAX:
-        raise InputError(f"{name} is too long for an application: use at most {APPLICATION_CHARS_MAX} characters")
+    if len(name) > chars_max:
+        raise InputError(f"{name} is too long for an application: use at most {chars_max} characters")
     if name in BUILT_IN:
         raise InputError(f"the name belongs to the built-in {name}: use another")
     return name
@@ -121,4 +122,5 @@ def _release_table(section: Section, defaults: Section) -> Section | None:
     command: tuple[str, ...] = section.get(RELEASE, parse_command, ())
     if not command:
         return None
-    return dataclasses.replace(section, path=(*section.path, RELEASE), values={"command": section.values[RELEASE]}, defaults=defaults)
+    values = {"command": section.values[RELEASE]}
+    return dataclasses.replace(section, path=(*section.path, RELEASE), values=values, defaults=defaults)

@@ -77,6 +77,8 @@ def read_variant(root: Section, base: str, choice: Choice) -> Variant:
     if name not in known and not (choice.branch and name == PREVIEW):
         advice = f"it has {', '.join(known)}" if known else "add a table such as [env.staging]"
         raise InputError(f"{root.file} has no environment {shown(name)}: {advice}, or leave the option out for {base} itself")
+    if choice.branch and name in ("prod", "production"):
+        raise InputError(f"a preview gets the secrets of its environment, so that cannot be {name}: choose another with --env")
     table = root.table("env").table(name)
     _check_keys(table)
     application = _application_name(table, base)

@@ -14,6 +14,7 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.applications import Deploy, Environment, prefix_of, preview_prefix, scope_of
 from loggos.fleet.bounds import AMOUNT_MAX, PROJECT_BYTES_MAX
 from loggos.fleet.handlers.destructions import DestructionHandlers
+from loggos.fleet.release_rules import with_current_secrets
 from loggos.fleet.removal.commands import has_data
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import WorkloadSpec
@@ -44,7 +45,7 @@ class EnvironmentHandlers(DestructionHandlers):
         return number
 
     def checked_deployment(self, command: Deploy) -> list[WorkloadSpec]:
-        """Return the specifications as they would be stored, without the secrets that the command copies."""
+        """Return the specifications as they would be stored, or raise CommandRejectedError. This changes nothing."""
         name = self.released_application(command.specs)
         copies = dict(command.copies)
         environment = command.environment
@@ -53,10 +54,19 @@ class EnvironmentHandlers(DestructionHandlers):
         is_preview = environment is not None and bool(environment.branch)
         if any(not (is_preview and name) or scope_of(secret) != name for secret in copies):
             raise CommandRejectedError("only a preview gets copies of secrets")
+        if any(copies.get(each.name) == b"" for spec in command.specs for each in spec.secrets):
+            raise CommandRejectedError(f"{name} lists a secret that its environment lacks")
         if name:
             self._check_preview(name, environment if is_preview else None, command)
         specs = [replace(one, secrets=tuple(each for each in one.secrets if not copies.get(each.name))) for one in command.specs]
-        return super().checked_deployment(replace(command, specs=tuple(specs)))
+        stored = super().checked_deployment(replace(command, specs=tuple(specs)))
+        if not copies:
+            return stored
+        latest = {secret: max((key[1] for key in self.secrets_by_name.of(secret)), default=0) for secret in copies}
+        versions = self.secrets_of(name) | {secret: version + 1 for secret, version in latest.items()}
+        versions = {secret: version for secret, version in versions.items() if copies.get(secret, True)}
+        pairs = zip(stored, command.specs, strict=True)
+        return [with_current_secrets(replace(spec, secrets=given.secrets), versions) for spec, given in pairs]
 
     def _check_preview(self, name: str, preview: Environment | None, command: Deploy) -> None:
         application = self.applications.get(name)

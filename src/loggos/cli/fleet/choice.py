@@ -1,0 +1,49 @@
+"""The options that choose an environment or a preview of a fleet file."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from typer import Option
+
+from loggos.base.errors import InputError
+from loggos.cli.fleet import text
+from loggos.cli.fleet.run import parsed
+
+if TYPE_CHECKING:
+    from loggos.fleet.fleet_file.reader import FleetFile
+
+EnvOption = Annotated[str | None, Option("--env", metavar="NAME", help="Use this environment of the fleet file")]
+PreviewOption = Annotated[str | None, Option("--preview", metavar="BRANCH", help="Deploy a branch's preview, which expires")]
+HostOption = Annotated[str | None, Option("--host", metavar="NAME", help="The preview's host [default: below the environment's]")]
+ExpiresOption = Annotated[str | None, Option("--expires", metavar="DURATION", help="How long the preview stays [default: 7d]")]
+
+
+def read_chosen(
+    path: Path, env: str | None, preview: str | None = None, host: str | None = None, expires: str | None = None
+) -> FleetFile:
+    """Return what these options choose of a fleet file. Raises InputError."""
+    from loggos.balance.policies import POLICIES
+    from loggos.fleet.fleet_file.overrides import Choice, parse_host
+    from loggos.fleet.fleet_file.reader import read_fleet_file
+    from loggos.fleet.fleet_file.values import parse_positive_duration
+
+    for option, value in ("--env", env), ("--preview", preview):
+        if value is not None and not value.strip():  # as from a variable that is not set, which must not deploy production
+            raise InputError(f"{option} is empty: give it a value, or leave it out")
+    for option, value in ("--host", host), ("--expires", expires):
+        if value is not None and not preview:
+            raise InputError(f"{option} is for a preview: add --preview BRANCH, or leave it out")
+    host = "" if host is None else parsed("--host", parse_host, host)
+    lifetime_ms = 0 if expires is None else parsed("--expires", parse_positive_duration, expires)
+    return read_fleet_file(path, POLICIES, Choice(env or "", preview or "", host, lifetime_ms) if env or preview else None)
+
+
+def without_shared_tables(file: FleetFile, as_json: bool) -> FleetFile:
+    """Return a file without the proxy and the queues, which belong to the whole cluster, and say so if it has them."""
+    specs = tuple(spec for spec in file.specs if spec.application)
+    if (file.queues or specs != file.specs) and not as_json:
+        print(text.wrapped("The cluster's proxy and queues stay as they are: only a plain `loggos fleet apply` changes them."))
+    return replace(file, specs=specs, queues=())

@@ -1,0 +1,82 @@
+"""`loggos fleet promote` and `expire`: release what an environment has run, and remove a preview before its time."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from typer import Argument, Option
+
+from loggos.base.errors import InputError
+from loggos.cli.connection import fleet_client
+from loggos.cli.exit_codes import warn
+from loggos.cli.fleet import text
+from loggos.cli.fleet.changes import release_file
+from loggos.cli.fleet.choice import read_chosen, without_shared_tables
+from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.fleet.api.views import ApplicationListing, Promotable
+
+FileArgument = Annotated[Path, Argument(metavar="FILE", help="A fleet file, or a folder with fleet.toml")]
+
+
+def promote(
+    options: ChangeOptions,
+    environment: Annotated[str, Argument(metavar="ENV", help="The environment whose release is promoted")],
+    file: FileArgument = Path("."),
+    to: Annotated[str | None, Option(metavar="ENV", help="The target [default: the file's own application]")] = None,
+    release: Annotated[int | None, Option(metavar="N", min=1, help="The release [default: the last one that was done]")] = None,
+    dry_run: Annotated[bool, Option("--dry-run", help="Show the old and new values, and whether they fit")] = False,
+    replace: Annotated[bool, Option("--replace", help="Take over another project's names; start renamed volumes empty")] = False,
+) -> None:
+    """Release the very code, build and images that an environment has run.
+
+    Nothing is built, and only the fleet file is read. It gives the target its settings, and must be the file from which the
+    environment was applied. The target keeps its own secrets, and its release command runs.
+
+    Example: loggos fleet promote staging --release 12
+    """
+    from loggos.operations.workloads.promotion import promoted_specs
+
+    if not environment or to in ("", environment):
+        raise InputError("name an environment, and another one or none with --to")
+    source, target = read_chosen(file, environment), without_shared_tables(read_chosen(file, to), options.as_json)
+    name = source.application
+    with fleet_client(options.cluster) as api:
+        found = msgspec.convert(api.call_through_election("app.promotable", application=name, release=release or 0), Promotable)
+        if found.is_withdrawn:
+            warn(f"a user has reverted {name} from release {found.number}")
+        elif found.latest != found.number and release is None:
+            warn(f"release {found.latest} of {name} is {found.latest_state}, so release {found.number} is promoted")
+        specs = promoted_specs(api, source, found, target, warn, is_dry_run=dry_run)
+        if not options.as_json:
+            commit = f" ({found.commit.short} {found.commit.subject})" if found.commit else ""
+            print(text.wrapped(f"{target.application} gets release {found.number} of {name}{commit}"))
+        claim = {"promoted": (name, found.number), "may_replace": replace}
+        release_file(api, target, specs, claim, options, is_dry_run=dry_run)
+
+
+def expire(
+    options: ChangeOptions,
+    branch: Annotated[str, Argument(metavar="BRANCH", help="As it was given to `apply --preview`")],
+    file: FileArgument = Path("."),
+) -> None:
+    """Remove the preview of a branch with all of its data, before its time.
+
+    This exits with 0 also if there is none. It never removes an application that is no preview.
+
+    Example: loggos fleet expire pr-123
+    """
+    from loggos.cli.fleet.destroy import destroy
+
+    wanted = (read_chosen(file, None).application, branch)
+    with fleet_client(options.cluster) as api:
+        listed = msgspec.convert(api.call_through_election("app.list"), ApplicationListing).applications
+    for each in listed:
+        if branch and each.environment and (each.environment.base, each.environment.branch) == wanted:
+            destroy(options, each.name, confirmed=each.name)
+            return
+    if options.as_json:
+        text.print_json(None)
+    else:
+        print(text.wrapped(f"{wanted[0] or file} has no preview of {branch!r} that you may view."))

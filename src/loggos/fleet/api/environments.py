@@ -1,0 +1,178 @@
+"""What `fleet.apply` adds for an environment, a preview or a promotion: checks, copies of secrets, and warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.base.errors import ConfigError
+from loggos.fleet.api.calls import FleetRight, allows, require
+from loggos.fleet.api.views import Promotable, Refusal
+from loggos.fleet.applications import COPY_OF, AppRelease, Deploy, Environment, ReleaseState, prefix_of
+from loggos.fleet.code.artifacts import pinned_code, pinned_variables
+from loggos.fleet.projects import is_same_project
+from loggos.fleet.release_rules import specs_of, with_implied_secrets
+from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.table_rows import Secret
+from loggos.fleet.workloads import WorkloadSpec, scoped
+from loggos.node.api import ApiError, Call
+from loggos.node.feature_levels import level_not_active_error
+from loggos.security.sealing import NONCE_BYTES, seal, unseal
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.api.workloads import Submit
+
+COPIES_BYTES_MAX: Final = 512 << 10  # they are in one entry of the log, with the specifications
+
+
+def promotable(context: Agent, call: Call, application: str, number: int) -> Promotable:
+    """Return an application's release, or its good one for 0, with the artifacts that it ran. Raises ApiError."""
+    machine = context.machine
+    release = _done_release(context, call, application, number)
+    specs = tuple(replace(spec, code=pinned_code(machine, release, spec.name)) for spec in specs_of(machine, release))
+    latest = machine.releases_of(application)[-1]
+    return Promotable(release.number, specs, release.commit, release.is_withdrawn, latest.number, latest.state.name.lower())
+
+
+def _done_release(context: Agent, call: Call, application: str, number: int) -> AppRelease:
+    _require_level(context, "a promotion")
+    require(context.access, call, FleetRight.DEPLOY, prefix_of(application))
+    row = context.machine.applications.get(application)
+    if row is None or row.is_removed:
+        raise ApiError(f"there is no application {application[:80]!r}: deploy it with `loggos fleet apply`", 404)
+    release = context.machine.releases.get((application, number or row.good))
+    if release is None or release.state is not ReleaseState.DONE:
+        wanted = f"release {number}" if number else "release"
+        raise ApiError(f"{application} has no {wanted} that was done: see `loggos fleet releases {application}`", 409)
+    for name, _ in release.members:
+        require(context.access, call, FleetRight.DEPLOY, name)
+    return release
+
+
+def _require_level(context: Agent, what: str) -> None:
+    if context.log.level < RELEASES_LEVEL:
+        raise level_not_active_error(what, RELEASES_LEVEL, context.log.level)
+
+
+def _own_name(name: str) -> str:
+    return name.partition(".")[2]
+
+
+class Variation:
+    """One call of `fleet.apply`. A promotion has the project and the commit of its source, whatever the caller's folder is."""
+
+    def __init__(self, context: Agent, call: Call, arguments: Submit) -> None:
+        self._context = context
+        self._machine = context.machine
+        self._call = call
+        self._name = context.machine.released_application(arguments.specs)
+        self._source = _done_release(context, call, *arguments.promoted) if arguments.promoted else None
+        self.arguments = arguments
+        if arguments.environment is not None:
+            _require_level(context, "an environment")
+        if self._source is not None:
+            owner = self._machine.owners.get(prefix_of(self._source.application))
+            self.arguments = replace(arguments, project=owner.project if owner else None, commit=self._source.commit)
+
+    def completed(self, command: Deploy) -> Deploy:
+        """Return the command with the environment, the secrets of a preview and the reason of a promotion. Raises ApiError."""
+        environment = self.arguments.environment
+        copies = self._copies(environment) if environment and environment.branch and self._name else ()
+        reason = ""
+        if self._source is not None:
+            archives = {spec.code.archive for spec in specs_of(self._machine, self._source) if spec.code}
+            if any(spec.code and spec.code.archive not in archives for spec in command.specs):
+                raise ApiError(f"a promotion can run only the code of {self._source.application}: apply other code instead")
+            reason = f"promote {self._source.application} release {self._source.number}"
+        return replace(command, environment=environment, copies=copies, reason=reason)
+
+    def refusals(self, command: Deploy) -> Iterator[Refusal]:
+        """Yield one for each secret that is missing, and for an environment of another project's application."""
+        environment, project = command.environment, self.arguments.project
+        if not self._name or (environment is None and self._source is None):
+            return
+        owner = self._machine.owners.get(prefix_of(environment.base)) if environment else None
+        is_first = prefix_of(self._name) not in self._machine.owners and not self.arguments.may_replace
+        if environment and owner and project and is_first and not is_same_project(owner.project, project):
+            what = f"the application {environment.base} belongs to another project, {owner.project.label}"
+            yield Refusal(self._name, "application", f"{what}: give this one its own name, or apply with --replace")
+        present = self._secrets_after(command)
+        listed = {each.name: spec.name for spec in command.specs if spec.application for each in spec.secrets}
+        for name in sorted(listed.keys() - present):
+            yield Refusal(listed[name], "secrets", f"{self._name} has no secret {_own_name(name)}: {self._setter(name)}")
+
+    def warnings(self, command: Deploy) -> Iterator[str]:
+        """Yield what the application lacks or has differently, compared with the one that it is made from."""
+        application = self._machine.applications.get(self._name)
+        model = self._source.application if self._source else ""
+        if not model and command.environment and not (application and application.good):
+            model = command.environment.base
+        present = self._secrets_after(command)
+        for name in self._machine.secrets_of(model) if model and self._name else ():
+            if scoped(self._name, _own_name(name)) not in present and allows(self._call.principal, FleetRight.VIEW, name):
+                yield f"{model} has the secret {_own_name(name)}, and {self._name} does not: {self._setter(name)}"
+        if self._source is not None and (names := self._differing_variables(self._source, command.specs)):
+            what = f"the build of {model} got {', '.join(names)} with other values than {self._name} has"
+            yield f"{what}: if it wrote them into its files, name the ones that it needs in build_variables, or apply instead"
+
+    def _setter(self, secret: str) -> str:
+        environment = self.arguments.environment
+        holder = environment.secrets_from if environment and environment.branch else self._name
+        return f"run `loggos secret set {_own_name(secret)} --app {holder}`"
+
+    def _secrets_after(self, command: Deploy) -> set[str]:
+        copies = dict(command.copies)
+        return {name for name in (*self._machine.secrets_of(self._name), *copies) if copies.get(name, True)}
+
+    def _current(self, application: str) -> dict[str, Secret]:
+        return {_own_name(key[0]): self._machine.secrets[key] for key in self._machine.secrets_of(application).items()}
+
+    def _keys(self) -> Sequence[bytes]:
+        secrets = self._context.access.secrets
+        return secrets.sealing_keys() if secrets is not None else ()
+
+    def _value(self, secret: Secret) -> bytes:
+        try:
+            return unseal(secret.name, secret.sealed, self._keys())
+        except ConfigError as error:
+            raise ApiError(str(error), 500) from None
+
+    def _copies(self, preview: Environment) -> tuple[tuple[str, bytes], ...]:
+        """Return the changes that give a preview its environment's secrets. One that was set for the preview itself stays."""
+        source = self._machine.applications.get(preview.secrets_from)
+        is_environment = source is None or (source.environment is not None and not source.is_preview)
+        if preview.secrets_from in ("", preview.base) or not is_environment:
+            what = f"a preview gets the secrets of an environment, and {preview.secrets_from[:80]} is none"
+            raise ApiError(f"{what}: apply it with --env first, or choose another environment", 409)
+        require(self._context.access, self._call, FleetRight.DEPLOY, prefix_of(preview.secrets_from))
+        offered, present = self._current(preview.secrets_from), self._current(self._name)
+        changes = {scoped(self._name, name): b"" for name, each in present.items() if each.user.startswith(COPY_OF)}
+        for own_name, secret in offered.items():
+            require(self._context.access, self._call, FleetRight.DEPLOY, secret.name)
+            name, value = scoped(self._name, own_name), self._value(secret)
+            if own_name not in present or (name in changes and self._value(present[own_name]) != value):
+                changes[name] = seal(name, value, self._keys(), self._context.env.entropy.token(NONCE_BYTES))
+            else:
+                changes.pop(name, None)
+        if sum(map(len, changes.values())) > COPIES_BYTES_MAX:
+            raise ApiError(f"the secrets of {preview.secrets_from} exceed {COPIES_BYTES_MAX >> 10} KiB: remove some", 413)
+        return tuple(sorted(changes.items()))
+
+    def _differing_variables(self, source: AppRelease, specs: Sequence[WorkloadSpec]) -> list[str]:
+        before = {_own_name(spec.name): spec for spec in specs_of(self._machine, source)}
+        names: set[str] = set()
+        for spec in specs:
+            if spec.code and (old := before.get(_own_name(spec.name))):
+                new = with_implied_secrets(spec, self._machine.secrets_of(self._name))
+                used = pinned_variables(spec.code)
+                names.update(name for name in used if self._variable(old, name) != self._variable(new, name))
+        return sorted(names)
+
+    def _variable(self, spec: WorkloadSpec, name: str) -> bytes | None:
+        for each in (each for each in spec.secrets if each.variable == name):
+            if secret := self._machine.secrets.get((each.name, each.version or self._machine.secret_version(each.name))):
+                return self._value(secret)
+        return next((value.encode() for variable, value in spec.environment if variable == name), None)
