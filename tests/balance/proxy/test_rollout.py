@@ -29,6 +29,7 @@ class Site:
         self.missing = MISSING
         self.pages = {}
         self.asked = []
+        self.was_asked = asyncio.Event()
         self._tasks = [asyncio.create_task(self._accept())]
 
     async def start(self, *revisions, **state):
@@ -59,6 +60,7 @@ class Site:
                 method, target, _ = (await peer.until()).decode().split(" ", 2)
                 path = target.partition("?")[0]
                 self.asked.append(revision)
+                self.was_asked.set()
                 status, lines = self.pages.get(revision, PAGE) if path == "/" else self.missing
                 status, lines = (200, "Content-Type: text/css\r\n") if path == asset(revision) else (status, lines)
                 body = "" if method == "HEAD" or status == 304 else revision
@@ -198,9 +200,10 @@ async def test_an_asset_waits_for_a_replica_that_another_proxy_knows_to_be_ready
     site = await Site(rig).start(1)
     await site.start(2, is_published=False)
     assert await site.get(asset(2)) == (404, 1) and site.asked == [1, 1]
+    site.was_asked.clear()
     request = asyncio.create_task(site.get(asset(2)))
-    while len(site.asked) < 3:
-        await asyncio.sleep(0)
+    await site.was_asked.wait()
+    await asyncio.sleep(0.005)  # the proxy has the 404, or is about to
     site.change(2, is_published=True)
     assert await request == (200, 2)
 

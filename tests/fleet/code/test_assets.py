@@ -40,7 +40,7 @@ def carry(work, archives, **options):
         log.append(f"opened {number}")
         if archives[number] is None:
             raise InputError("it is not stored")
-        yield map(lambda name: member(name, number), archives[number].split())
+        yield (member(name, number) for name in archives[number].split())
 
     def member(name, number):
         header = tarfile.TarInfo(name)
@@ -119,7 +119,8 @@ def test_the_key_names_the_folders_or_withdraws_all_earlier_assets(tmp_path):
     assert options(world) == {}
     release(world, 3, 'assets = ["./public/"]')
     names = "public/app.js public/sub/a.txt public/.env public/manifest.json publicity/b.js dist/site.0a1b2c3d4e5f.css"
-    assert carry(tmp_path, {2: names, 1: "public/secret.js"}, **options(world))[0] == {"public/app.js": "2", "public/sub/a.txt": "2"}
+    files, _ = carry(tmp_path, {2: names, 1: "public/secret.js"}, **options(world))
+    assert files == {"public/app.js": "2", "public/sub/a.txt": "2"}
 
 
 @pytest.mark.parametrize(
