@@ -14,6 +14,7 @@ from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.changes import release_file
 from loggos.cli.fleet.choice import read_chosen, without_shared_tables
+from loggos.cli.fleet.destroy import destroy
 from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.fleet.api.views import ApplicationListing, Promotable
 
@@ -67,8 +68,6 @@ def expire(
 
     Example: loggos fleet expire pr-123
     """
-    from loggos.cli.fleet.destroy import destroy
-
     wanted = (read_chosen(file, None).application, branch)
     with fleet_client(options.cluster) as api:
         listed = msgspec.convert(api.call_through_election("app.list"), ApplicationListing).applications
