@@ -82,6 +82,7 @@ NAME_THE_CLUSTER = lines("""
     topic alter t --partitions 2; topic send t; topic tail t; topic mirror --to {kafka}
     topic schema set t --format json; topic schema show t; topic schema rm t
     group show g; group reset g --topic t --to earliest; group rm g --yes; erase key t k --yes; erase file /f --yes
+    erase logs shop --yes
     table sink t; table rebuild t; table show t; table accept-errors t; table rm t --yes
     job run sort --input loggos:///i --output loggos:///o --engine inline
     job submit sort --input loggos:///i --output loggos:///o

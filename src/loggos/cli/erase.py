@@ -1,9 +1,10 @@
-"""`loggos erase`: erase a key of a compacted topic, or a deleted file, from the disks of all nodes."""
+"""`loggos erase`: erase a key of a compacted topic, a deleted file or an application's logs from the disks of all nodes."""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from typing import Annotated, Any, Final
 
@@ -16,7 +17,7 @@ from loggos.cli.exit_codes import CommandError, Situation
 from loggos.cli.framework import JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 
-erase_app = command_group("Erase a key or a deleted file from the disks of all nodes.")
+erase_app = command_group("Erase a key, a deleted file or an application's logs from the disks of all nodes.")
 
 ERASURE_TIMEOUT_S: Final = 7 * 3_600.0  # the cluster gives each step an hour
 FIND_TIMEOUT_S: Final = 120.0
@@ -87,6 +88,39 @@ def erase_file(
     lines = [f"Deleted {copy}" for copy in erasure["deleted"]] or [f"The trash has no copy of {path}."]
     lines.append(f"Found bytes of deleted files in {erasure['repacked_blocks']} shared block(s).")
     _report(erasure, lines, f"bytes of a file that was deleted at {path}", as_json=as_json)
+
+
+@erase_app.command("logs")
+def erase_logs(
+    admin: AdminOptions,
+    application: Annotated[str, Argument(help="The application's name")],
+    yes: YesOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Erase all that an application has printed so far, from its topic and from every node.
+
+    It keeps running, and later lines are kept as usual. The command fails if a node may still hold lines. It is safe to repeat.
+
+    Example: loggos erase logs shop --profile admin.profile
+    """
+    from loggos.cli.erase_tables import tables_left_out
+    from loggos.client.fleet.api import FleetClient
+    from loggos.security.log_topics import log_topic
+
+    if not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", application):
+        raise ConfigError("that is not an application's name: list them with `loggos fleet ls`")
+    api = admin.client()
+    hosts = ",".join(member["zookeeper"] for member in api.call("members/list") if member["zookeeper"])
+    confirm(f"This permanently erases all logs of the application {application}.", yes=yes)
+    with FleetClient(hosts, api.profile) as fleet:  # first, or the nodes would copy their lines into the topic again
+        failed = fleet.call("fleet.erase_logs", name=f"{application}.", timeout_s=FIND_TIMEOUT_S)["failed"]
+    erasure = api.call("erase/logs", name=application, timeout_s=ERASURE_TIMEOUT_S)
+    remains = [("node", f"node {node} may still have its own lines, and would copy them into the topic again") for node in failed]
+    remains += [("table", message) for message in tables_left_out(api, log_topic(application), "its lines")]
+    erasure["remains"] += [{"kind": kind, "message": message, "is_on_nodes": True} for kind, message in remains]
+    erasure["is_complete"] &= not remains
+    done = f"Deleted the logs of {application}. Backups hold no logs."
+    _report(erasure, [done], f"what {application} has printed so far", as_json=as_json)
 
 
 def _read_key(argument: str, *, is_hex: bool) -> bytes:

@@ -14,7 +14,7 @@ from loggos.client.cluster import connect
 _PLACES: Final = "(also in _misfits, _raw, earlier snapshots, and the files of an unfinished widening or rebuild)"
 
 
-def tables_left_out(api: AdminClient, topic: str) -> Iterator[str]:
+def tables_left_out(api: AdminClient, topic: str, what: str = "values of the key") -> Iterator[str]:
     """Yield a message for each table that is a copy of the topic, or of which that cannot be ruled out."""
     try:
         members = api.call("members/list")  # With --console, this need not be the cluster that --cluster names.
@@ -24,7 +24,7 @@ def tables_left_out(api: AdminClient, topic: str) -> Iterator[str]:
             for name in pointers.names():
                 if reason := _why_left_out(pointers, name, topic):
                     remedy = f"run `loggos table rm {name}` and `loggos erase file {FILES_ROOT}/{name}`"
-                    yield f"table {name} {reason}, and may hold values of the key {_PLACES}: {remedy}"
+                    yield f"table {name} {reason}, and may hold {what} {_PLACES}: {remedy}"
     except (LoggosError, OSError) as error:
         yield f"the tables cannot be listed ({error}): look for copies of the topic with `loggos table ls`"
 

@@ -7,6 +7,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from loggos.protocols.kafka.errors import Code, KafkaError
+from loggos.protocols.kafka.topic_config import LOG_SCHEMA
 from loggos.streams.broker import Broker
 from loggos.streams.kafka.apis import Api, DeferredResponse, Request
 from loggos.streams.kafka.lookup import TOPIC_IDS_FROM, find_replica
@@ -15,7 +16,6 @@ from loggos.streams.kafka.sampled_validation import Validator
 from loggos.streams.kafka.unknown_producers import FirstBatches
 from loggos.streams.log.batch_header import CODECS, BatchHeader, CorruptRecordsError, header
 from loggos.streams.replicas.partition import AppendCallback, AppendResult, LocalReplica
-from loggos.streams.topics.settings import TopicSettings
 from loggos.streams.transactions.verification import is_transactional
 
 ACKS = (-1, 0, 1)
@@ -23,7 +23,6 @@ ABORTABLE_FROM = 11  # the first version whose clients know TRANSACTION_ABORTABL
 IMPLICIT_ADD_FROM = 12  # the first version in which a batch implicitly adds its partition to the transaction (KIP-890)
 ZSTD, ZSTD_FROM = CODECS.index("zstd"), 7  # the first version that allows zstd (KIP-110)
 FIRST_LEADER_EPOCH = 1  # the leader epoch of a new partition
-_NO_SCHEMA = TopicSettings().loggos_schema  # a topic of logs has one, so most topics need no further check
 
 
 class ProduceState:
@@ -85,7 +84,7 @@ class PendingProduce(DeferredResponse):
             on_done(AppendResult(partition))
         elif partition is broker.offsets_view.replica:
             on_done(AppendResult(Code.INVALID_TOPIC_EXCEPTION, reason="this internal topic is read-only: commit offsets instead"))
-        elif partition.log.settings.loggos_schema != _NO_SCHEMA and self._writes_logs_as_user(broker, partition):
+        elif partition.log.settings.loggos_schema == LOG_SCHEMA and self._writes_logs_as_user(broker, partition):
             on_done(AppendResult(Code.INVALID_TOPIC_EXCEPTION, reason="only the nodes write to a topic of logs"))
         elif data.records is None:
             on_done(AppendResult(Code.CORRUPT_MESSAGE, reason="there are no records"))

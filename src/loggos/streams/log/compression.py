@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from functools import cache
 from importlib.util import find_spec
 from typing import Any, Final
@@ -55,6 +56,8 @@ def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
 
     Raises DecompressedTooLarge beyond `size_max` bytes, and CorruptRecordsError if the data is damaged or the library is missing.
     """
+    if CODECS[codec] == "gzip" and not has_codecs():  # so that every broker can look up a time in a topic of logs
+        return _gunzip(body, size_max)
     cramjam = _codecs()
     try:
         name = CODECS[codec]
@@ -76,6 +79,19 @@ def decompress(body: memoryview, codec: int, size_max: int) -> Buffer:
         raise DecompressedTooLarge(f"a batch decompresses to more than {size_max} bytes") from None
     except (cramjam.DecompressionError, IndexError) as error:
         raise CorruptRecordsError(f"a batch cannot be decompressed: {error}") from None
+
+
+def _gunzip(body: memoryview, size_max: int) -> bytes:
+    stream = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    try:
+        found = stream.decompress(body, size_max + 1)
+    except zlib.error as error:
+        raise CorruptRecordsError(f"a batch cannot be decompressed: {error}") from None
+    if len(found) > size_max:
+        raise DecompressedTooLarge(f"a batch decompresses to more than {size_max} bytes")
+    if not stream.eof or stream.unused_data:
+        raise CorruptRecordsError("a batch cannot be decompressed: it is not one whole gzip member")
+    return found
 
 
 def compress(body: Buffer, codec: int, level: int | None = None) -> bytes:

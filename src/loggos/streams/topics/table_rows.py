@@ -6,7 +6,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from loggos.base.table import Record
-from loggos.protocols.kafka.topic_config import SCHEMA
+from loggos.protocols.kafka.topic_config import LOG_SCHEMA, SCHEMA
 from loggos.security.log_topics import LOG_TOPIC_PREFIX
 
 TopicId = bytes
@@ -72,7 +72,7 @@ class Topic(Record, frozen=True):
     @property
     def holds_logs(self) -> bool:
         """Whether the nodes have created it for an application's logs. A user's topic may be older than the reserved prefix."""
-        return self.name.startswith(LOG_TOPIC_PREFIX) and any(setting.name == SCHEMA for setting in self.settings)
+        return self.name.startswith(LOG_TOPIC_PREFIX) and Setting(SCHEMA, LOG_SCHEMA) in self.settings
 
 
 class Replica(Record, frozen=True):
