@@ -21,6 +21,7 @@ HANGING_S: Final = 90.0  # without the head of a response; longer than the defau
 NAMED_STATUSES: Final = range(500, 512)  # the registered 5xx codes, which are counted one by one
 SHIFTED_MAX: Final = 4_000  # requests in one report; those of a node must fit into a message between agents
 PROBE_FIELD: Final = "loggos-probe"  # a request with this field is no visitor's, and a proxy counts it nowhere
+MAINTENANCE_FIELD: Final = b"Loggos-Maintenance: on"  # in a proxy's response for an application in maintenance
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]  # so that no report can overflow a float
 
@@ -56,6 +57,14 @@ class Shift(msgspec.Struct, frozen=True):
     misses_share: float = 0.0  # of the service's requests, which may be bad at that replica
 
 
+class SitePages(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a proxy serves itself for all hosts of an application. An empty page stands for the proxy's default."""
+
+    is_in_maintenance: bool = False
+    maintenance: str = ""
+    error: str = ""
+
+
 class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     """A service with its replicas, its routes, and its settings for the proxy. "" and 0 stand for the proxy's defaults.
 
@@ -79,6 +88,7 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     latency_ms: int = 0  # of its objective
     shift: Shift | None = None
     revisions: tuple[int, ...] = ()  # of an application's replicas while there are several, beginning with the earliest
+    pages: SitePages | None = None  # only in an entry for a whole application, which has no routes
 
 
 class Listing(msgspec.Struct, frozen=True):

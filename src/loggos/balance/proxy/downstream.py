@@ -207,8 +207,9 @@ class ClientConnection(asyncio.Protocol):
         if self._is_trusted:
             held = request.fields.held
             self.origin, self._forwarding = read_origin(held, self.peer, self._scheme, request.authority, self.settings.trusted)
-        gate = self.proxy.https_gate
-        if gate is not None and (response := gate.respond(request, self._scheme == b"https", self._is_trusted)):
+        gate, pages = self.proxy.https_gate, self.proxy.router.pages
+        response = gate.respond(request, self._scheme == b"https", self._is_trusted) if gate is not None else None
+        if response or (pages.hosts and (response := pages.maintenance(request))):
             self._log(int(response.split(b" ", 2)[1]), request)
             self.transport.write(response)
             self._close(lingers=True)
@@ -223,7 +224,7 @@ class ClientConnection(asyncio.Protocol):
                 service.check_size(request.fields.size_bytes)
         except BadMessageError as error:
             self._log(error.status, request)
-            self.reject(error.status, str(error), has_body=request.method != b"HEAD")
+            self.reject(error.status, str(error), request)
             return None
         return service
 
@@ -278,9 +279,11 @@ class ClientConnection(asyncio.Protocol):
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
 
-    def reject(self, status: int, reason: str, *, has_body: bool = True) -> None:
-        """Send an error of the proxy's own, and close."""
-        self.transport.write(error_response(status, reason, has_body=has_body))
+    def reject(self, status: int, reason: str, request: Request | None = None, *, has_body: bool = True) -> None:
+        """Send an error of the proxy's own, as the page of the request's application if it has one, and close."""
+        page = self.proxy.router.pages.error(request, status) if request is not None else None
+        has_body = has_body and (request is None or request.method != b"HEAD")
+        self.transport.write(page or error_response(status, reason, has_body=has_body))
         self._close(lingers=True)
 
     def expire(self) -> None:

@@ -17,6 +17,7 @@ from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.buckets import first_segment
 from loggos.balance.proxy.meter import Meter
 from loggos.balance.proxy.own_zone import OwnZoneFirst
+from loggos.balance.proxy.pages import OwnPages
 from loggos.balance.proxy.paths import longest_prefix
 from loggos.balance.proxy.rollout import Rollout
 from loggos.balance.proxy.settings import DEFAULT_POLICY, Settings
@@ -147,6 +148,7 @@ class Router:
         self.by_port: dict[int, Service] = {}
         self.ports_changed = asyncio.Event()
         self.node_tls: NodeTls | None = None
+        self.pages = OwnPages()
         self.closed_ports: dict[int, str] = {}  # why there is no listener
         self._settings = settings
         self._spawn = spawn
@@ -185,6 +187,7 @@ class Router:
                 self._services[key] = Service(*key, self._meters.setdefault(listing.name, Meter()), self._settings, self._spawn)
             self._services[key].configure(listing, self.node_tls)
         self._set_routes([listing for listing in routed if listing.routes], listings)
+        self.pages = OwnPages(listings)
         self._buckets = {
             (host.encode(), each.bucket.encode()): self._services[each.name, each.policy]
             for each in routed

@@ -14,6 +14,7 @@ from loggos.fleet.agent.holds import HOLDS, Hold
 from loggos.fleet.autoscaling import Demand, Measurements, ScalingWindow, Unknown, demand_of, is_rolling
 from loggos.fleet.autoscaling_limits import limit_of
 from loggos.fleet.autoscaling_objective import LoadWatch, load_of
+from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.merge import merge_samples
 from loggos.fleet.history.recorder import latest_samples, sleep_until_sample
 from loggos.fleet.history.series import Key
@@ -122,6 +123,9 @@ class Autoscaler:
             demand = demand_of(workload.name, rule, context.machine.open_tasks_of(workload.name), measured)
             if is_rolling(workload) or workload.name in context.machine.measuring:
                 demand = Unknown("a rollout is in progress" if is_rolling(workload) else "its capacity is being measured")
+                self._unknown[workload.name] = now_s, demand, False
+            elif is_in_maintenance(context.machine, context.machine.spec_of(workload)):  # its visitors return all at once
+                demand = Unknown("its application is in maintenance mode")
                 self._unknown[workload.name] = now_s, demand, False
             elif gap := demand.gap if isinstance(demand, Demand) else demand:
                 self._unknown[workload.name] = unknown_since_s.get(workload.name, now_s), gap, isinstance(demand, Demand)

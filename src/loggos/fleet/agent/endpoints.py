@@ -27,6 +27,7 @@ from loggos.fleet.agent.serving_revisions import serving_revisions
 from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.bounds import WORKLOADS_MAX
 from loggos.fleet.buckets import bucket_listings
+from loggos.fleet.choices.listings import page_listings
 from loggos.fleet.commands import Release
 from loggos.fleet.managed.registry import built_in
 from loggos.fleet.measure.shifts import Shifts
@@ -222,7 +223,7 @@ class Endpoints:
             if workload is not None and machine.spec_of(workload).kind is Kind.SERVICE
         ]
         if not name:
-            services = [*self._with_claims(services), *bucket_listings(machine, self._context.members)]
+            services = [*self._with_claims(services), *bucket_listings(machine, self._context.members), *page_listings(machine)]
         return Listing(self._context.log.index, tuple(services), is_live, self._cluster_id)
 
     def _with_claims(self, services: list[ServiceListing]) -> list[ServiceListing]:

@@ -11,6 +11,7 @@ import msgspec
 
 from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.bounds import WORKLOADS_MAX
+from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.recorder import READ, ask_all
 from loggos.fleet.history.series import HOURLY, MISS_METRICS, STATUS_METRICS, Page, Selection, resolutions
 from loggos.fleet.objectives.burn import HISTORY_S, HOUR_S, Step
@@ -130,6 +131,7 @@ async def read_standings(context: Agent, names: Sequence[str]) -> Standings:
         evidence = recorded.evidence(spec.name, probes, _release_times(context.machine, spec))
         lacks_probe = spec.name not in probed and not all(split_route(route).port for route in spec.routes)
         evidence = evidence._replace(missing=tuple(missing), lacks_probe=lacks_probe)
+        evidence = evidence._replace(is_in_maintenance=is_in_maintenance(context.machine, spec))
         standings.append(standing_of(spec.name, goal_of(spec), evidence, now_s))
         await asyncio.sleep(0)
     return Standings(now_s, standings, missing)

@@ -35,10 +35,15 @@ class Evidence(NamedTuple):
     missing: tuple[int, ...] = ()  # the nodes that did not respond
     earlier: Sequence[Step] = ()  # the hours before `steps`
     lacks_probe: bool = False  # it could have one
+    is_in_maintenance: bool = False
 
 
 def standing_of(service: str, goal: Goal, evidence: Evidence, now_s: int) -> Standing:
     """Return a service's standing. One miss is enough for "missed", and "met" needs that nothing is in doubt."""
+    if evidence.is_in_maintenance:  # the proxies count none of those requests
+        summary = "its application is in maintenance mode"
+        last_5m, last_hour = (total(evidence.steps, now_s - span_s) for span_s in (300, HOUR_S))
+        return Standing(service=service, goal=goal, state="unknown", summary=summary, last_5m=last_5m, last_hour=last_hour)
     visitors, steps = _judge_visitors(goal, evidence, now_s)
     probes = [each.verdict for each in evidence.probes.values()]
     if visitors.since_s and any(each.recovered_s + QUIET_S >= visitors.last_miss_s for each in probes):

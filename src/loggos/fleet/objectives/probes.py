@@ -12,22 +12,28 @@ import ssl
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
+from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.objectives.burn import HISTORY_S, Step, Verdict, judge
 from loggos.fleet.objectives.evidence import Probed
 from loggos.fleet.objectives.goal import Goal, goal_of, probed_route
 from loggos.fleet.objectives.standing import Counts
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.workloads import ProxyTls, WorkloadSpec
-from loggos.protocols.service_watch import PROBE_FIELD
+from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
+from loggos.protocols.service_watch import MAINTENANCE_FIELD, PROBE_FIELD
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.state_machine import FleetStateMachine
+    from loggos.fleet.table_rows import Task
 
 PROBES: Final = "objectives.probes"  # the request between agents
 INTERVAL_S: Final = 15
 TIMEOUT_S: Final = 10.0  # beyond the objective's latency
 _STATUS: Final = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])")
+_MAINTENANCE: Final = "the maintenance page"
 _REQUEST: Final = "GET {} HTTP/1.1\r\nHost: {}\r\nUser-Agent: loggos-probe\r\n{}: 1\r\nConnection: close\r\n\r\n"
 
 
@@ -55,14 +61,34 @@ async def _get(address: tuple[str, int], host: str, path: str, *, is_encrypted: 
         writer.transport.abort()
 
 
+def proxy_of(machine: FleetStateMachine, node: int, task: Task | None) -> tuple[tuple[str, int], ProxyTls | None]:
+    """Return the address of a node's proxy, which is `task` if it has one, and its ports for HTTPS."""
+    spec = machine.spec_of(task or machine.workloads[PROXY])
+    offer = machine.nodes[node].offer
+    port = task.port if task else spec.port or offer.proxy_port
+    is_encrypted = CERTIFICATE_VARIABLE in dict(spec.environment)
+    return (offer.host, port), replace(spec.tls or ProxyTls(0, 0), https_port=port) if is_encrypted else spec.tls
+
+
+async def response_head(address: tuple[str, int], tls: ProxyTls | None, host: str, path: str) -> tuple[bytes, float]:
+    """Return the head of a proxy's response after its redirect to HTTPS, and the time that it took."""
+    head, took_s = await _get(address, host, path, is_encrypted=tls is not None and address[1] == tls.https_port)
+    if tls is not None and re.search(rb"\r\nlocation: https://%b[:/]" % re.escape(host.encode()), head.lower()):
+        return await _get((address[0], tls.https_port), host, path, is_encrypted=True)
+    return head, took_s
+
+
+def is_maintenance_page(head: bytes) -> bool:
+    """Return whether a response is that of a proxy for an application in maintenance."""
+    return head.startswith(b"HTTP/1.1 503 ") and b"\r\n%b\r\n" % MAINTENANCE_FIELD in head
+
+
 async def probe(address: tuple[str, int], tls: ProxyTls | None, host: str, path: str, goal: Goal) -> tuple[Counts, str]:
     """Request a path, and return how that counts, with the reason unless it was good. A 3xx or 4xx proves nothing."""
     timeout_s = TIMEOUT_S + (goal.latency_s or 0)
     try:
         async with asyncio.timeout(timeout_s):
-            head, took_s = await _get(address, host, path, is_encrypted=tls is not None and address[1] == tls.https_port)
-            if tls is not None and re.search(rb"\r\nlocation: https://%b[:/]" % re.escape(host.encode()), head.lower()):
-                head, took_s = await _get((address[0], tls.https_port), host, path, is_encrypted=True)
+            head, took_s = await response_head(address, tls, host, path)
     except TimeoutError:
         return Counts(1, unanswered=1), f"no response within {timeout_s:g} s"
     except ssl.SSLError as error:
@@ -73,6 +99,8 @@ async def probe(address: tuple[str, int], tls: ProxyTls | None, host: str, path:
         head, took_s = b"", 0.0
     if (match := _STATUS.match(head)) is None:
         return Counts(1, errors=1), "no valid response"
+    if is_maintenance_page(head):  # the proxy and the agent learn of a change at different times
+        return Counts(), _MAINTENANCE
     if (status := int(match[1])) >= 300:
         return Counts(1, errors=1, statuses={status: 1}) if status >= 500 else Counts(), f"status {status}"
     if goal.latency_s and took_s > goal.latency_s:
@@ -118,6 +146,7 @@ class Prober:
     def _targets(self) -> dict[str, WorkloadSpec]:
         machine, node = self._context.machine, self._context.machine.nodes.get(self._context.config.id)
         specs = [spec for spec in served_specs(machine) if spec.objective and spec.objective.probe]
+        specs = [spec for spec in specs if not is_in_maintenance(machine, spec)]
         proxy = machine.workloads.get(PROXY)
         if not specs or proxy is None or node is None or node.is_draining or node.is_in_maintenance:
             return {}
@@ -141,13 +170,12 @@ class Prober:
     def _proxy(self) -> tuple[tuple[str, int], ProxyTls | None]:
         machine, node = self._context.machine, self._context.config.id
         task = next((task for task in machine.open_tasks_of(PROXY) if task.node == node and task.is_published), None)
-        spec = machine.spec_of(task or machine.workloads[PROXY])
-        offer = machine.nodes[node].offer
-        return (offer.host, task.port if task else spec.port or offer.proxy_port), spec.tls
+        return proxy_of(machine, node, task)
 
     async def _probe(self, spec: WorkloadSpec, log: ProbeLog, address: tuple[str, int], tls: ProxyTls | None) -> None:
         assert spec.objective is not None
         route = probed_route(spec.objective.probe, spec.routes)
         assert route is not None
         counts, reason = await probe(address, tls, route.host.replace("*", PROBE_FIELD), spec.objective.probe, goal_of(spec))
-        log.add(self._now_s(), counts, reason)
+        if reason != _MAINTENANCE:
+            log.add(self._now_s(), counts, reason)
