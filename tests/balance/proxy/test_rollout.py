@@ -29,7 +29,6 @@ class Site:
         self.missing = MISSING
         self.pages = {}
         self.asked = []
-        self.was_asked = asyncio.Event()
         self._tasks = [asyncio.create_task(self._accept())]
 
     async def start(self, *revisions, **state):
@@ -60,7 +59,6 @@ class Site:
                 method, target, _ = (await peer.until()).decode().split(" ", 2)
                 path = target.partition("?")[0]
                 self.asked.append(revision)
-                self.was_asked.set()
                 status, lines = self.pages.get(revision, PAGE) if path == "/" else self.missing
                 status, lines = (200, "Content-Type: text/css\r\n") if path == asset(revision) else (status, lines)
                 body = "" if method == "HEAD" or status == 304 else revision
@@ -128,9 +126,8 @@ async def test_a_visitor_moves_only_forwards_until_a_revert(rig, policy):
     site = await Site(rig, policy).start(1, 2, 2)
     jar = []
     site.change(1, is_published=False)
-    assert await site.seen(1, jar) == [2] and not jar  # no earlier replica serves
+    assert await site.seen(1, jar) == [2]
     site.change(1, is_published=True)
-    jar = [f"{rig.proxy.router.find(b'shop').rollout.cookie.decode()}=2"]
     assert await site.seen(12, jar) == [2] * 12 and "Cookie" not in site.head
     assert await site.get(asset(1), jar) == (200, 1)
     site.policy = "round_robin"
@@ -195,15 +192,17 @@ async def test_a_cookie_of_another_service_or_with_another_value_is_ignored(rig)
         assert {(await site.get("/", [cookie]))[1] for _ in range(2)} == {1, 2}
 
 
+@pytest.mark.parametrize(("path", "has_cookie", "otherwise"), [(asset(2), False, (404, 1)), ("/", True, (200, 1))])
 @with_proxy(listing_lag_s=0.05)
-async def test_an_asset_waits_for_a_replica_that_another_proxy_knows_to_be_ready(rig):
+async def test_a_request_waits_for_a_replica_that_another_proxy_knows_to_be_ready(rig, path, has_cookie, otherwise):
     site = await Site(rig).start(1)
     await site.start(2, is_published=False)
-    assert await site.get(asset(2)) == (404, 1) and site.asked == [1, 1]
-    site.was_asked.clear()
-    request = asyncio.create_task(site.get(asset(2)))
-    await site.was_asked.wait()
-    await asyncio.sleep(0.005)  # the proxy has the 404, or is about to
+    service = rig.proxy.router.find(b"shop")
+    jar = [f"{service.rollout.cookie.decode()}=2"] * has_cookie
+    assert await site.get(path, jar) == otherwise
+    request = asyncio.create_task(site.get(path, jar))
+    while not service.meter.in_flight or rig.proxy.router.busy():  # noqa: ASYNC110 - no event marks the start of its wait
+        await asyncio.sleep(0)
     site.change(2, is_published=True)
     assert await request == (200, 2)
 

@@ -161,6 +161,10 @@ class Exchange:
         replica = None
         if service.rollout.revisions:
             self._visit = self._visit or Visit(service.rollout, self.request, self._kept or b"")
+            if not spared and self._visit.should_wait(now_s, avoided):
+                self._visit.has_waited = True
+                self._connecting = service.spawn(self._send_after_listing())
+                return
             replica = self._visit.held_replica(now_s, avoided)
             avoided += self._visit.avoided(avoided)
         if replica is None:
@@ -294,24 +298,19 @@ class Exchange:
 
     def _ask_another_revision(self) -> None:
         """Discard a response that lacks an asset. The attempt counts neither for its replica nor for the objective."""
-        visit, replica, now_s = self._visit, self._replica, monotonic()
-        assert visit is not None and replica is not None
+        now_s = monotonic()
         self._end_attempt(now_s, ok=None)
         self.response = None
         self._deliveries -= 1
         self._asked_s = now_s
         self.client.extend_deadline()
-        if visit.can_continue(now_s, self._tried):
-            self.send(now_s)
-        else:
-            visit.has_waited = True
-            self._connecting = replica.spawn(self._send_after_listing())
+        self.send(now_s)
 
     async def _send_after_listing(self) -> None:
         await asyncio.sleep(self.client.settings.listing_lag_s)
         self._connecting = None
-        self._asked_s = monotonic()
-        self.send(self._asked_s)
+        now_s = self._asked_s = monotonic()
+        self.send(now_s)
 
     def _begin_tunnel(self) -> None:
         """Count the handshake as the request's latency, and the tunnel as load on its replica for as long as it is open."""

@@ -157,7 +157,18 @@ class Visit:
     def _unasked(self, replicas: list[Upstream]) -> list[Upstream]:
         return [each for each in replicas if each.revision not in self._lacking and not each.is_ejected]
 
-    def can_continue(self, now_s: float, excluded: Sequence[str]) -> bool:
+    def should_wait(self, now_s: float, excluded: Sequence[str]) -> bool:
+        """Return whether the request needs a replica that is starting. Another node's proxy may already know that it is ready."""
+        rollout = self._rollout
+        if self.has_waited or not rollout.starting:
+            return False
+        if self._lacking:
+            may_arrive = bool(rollout.starting - self._lacking) and may_be_hashed(self._path)
+            return may_arrive and not self._can_continue(now_s, excluded)
+        rank = rollout.rank(self._seen)
+        return self._seen in rollout.starting and all(rollout.rank(each.revision) < rank for each in rollout.usable())
+
+    def _can_continue(self, now_s: float, excluded: Sequence[str]) -> bool:
         """Return whether a revision can be asked for the asset that has not been."""
         return bool(self._unasked(self._rollout.usable(excluded)) or self.held_replica(now_s, excluded))
 
@@ -165,17 +176,14 @@ class Visit:
         """Add the cookie to the head of a revision's response, if it is due. Raises AssetMissingError."""
         rollout = self._rollout
         if not self._is_asset:
-            is_ahead = any(rollout.rank(each.revision) < rollout.rank(revision) for each in rollout.usable())
-            if is_ahead and rollout.rank(revision) > rollout.rank(self._seen) and _make_private(response):
+            if rollout.rank(revision) > rollout.rank(self._seen) and _make_private(response):
                 attributes = b"Max-Age=%d; Path=/; HttpOnly; SameSite=Lax%b" % (COOKIE_S, b"; Secure" * self._is_secure)
                 response.fields.lines.append(b"Set-Cookie: %b=%d; %b\r\n" % (rollout.cookie, revision, attributes))
             return
         self.is_miss = self._shows_absence(response)
         if self.is_miss:
             self._lacking.add(revision)
-            # Another node's proxy may have learned first that a replica is ready, and have sent its page.
-            may_arrive = not self.has_waited and bool(rollout.starting - self._lacking) and may_be_hashed(self._path)
-            if may_arrive or self.can_continue(now_s, tried):
+            if self._can_continue(now_s, tried) or self.should_wait(now_s, tried):
                 raise AssetMissingError
         elif self._lacking and response.status < 400:
             rollout.suppliers.add(revision)

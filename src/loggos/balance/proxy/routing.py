@@ -61,7 +61,7 @@ class Service:
         self.balancer: Balancer | Shifter = self._balancer
         self.rollout = Rollout(self, settings.asset_hold_s)
         self._settings = settings
-        self._spawn = spawn
+        self.spawn = spawn
         self._quiet_until_s = 0.0
         self._endpoints: list[Endpoint] = []
         self.configure(ServiceListing(name))
@@ -105,7 +105,7 @@ class Service:
         usable = usable_addresses(replicas)
         for address in usable:
             if address not in self.replicas:
-                self.replicas[address] = Upstream(address, self._balancer, self._settings, self._spawn, self._tls)
+                self.replicas[address] = Upstream(address, self._balancer, self._settings, self.spawn, self._tls)
             self.replicas[address].is_published = True
         listed = {replica.address: replica for replica in replicas}
         endpoints = [Endpoint(address, zone=listed[address].zone) for address in usable]
