@@ -71,10 +71,9 @@ def show_dialog(action: type[Action], request: Request, error: BaseException | N
         command = request.clients.command_prefix + _command_line(action.parse(request.parameters))
     except EXPECTED_ERRORS as invalid:
         incomplete = describe(invalid)
-    is_typing = error is None and any(each.input and each.name in request.parameters for each in fields)
     html = render(
         "templates/dialog.html",
-        listing=() if is_typing else action.listing(request),  # while the user types, the browser takes only the command
+        listing=() if "preview" in request.parameters else action.listing(request),  # of which the browser takes only the command
         target=link(request.path, **hidden),  # in the URL, every character of a name survives
         title=action.TITLE.format_map(hidden),
         warning=action.WARNING.format_map(hidden),

@@ -1,0 +1,137 @@
+"""What the right deploy allows, and the steps of a destruction in the state machine."""
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.base.errors import ConfigError
+from loggos.client.grants import make_grants
+from loggos.fleet.applications import ChangeSecrets, Deploy, StopApplication
+from loggos.fleet.commands import DeleteVolumes, SeedDatabase, SetSecret, Stop
+from loggos.fleet.removal.commands import SHARED, DestroyApplication, ReportDestruction, RevertKeepingSecrets
+from loggos.fleet.removal.losses import losses
+from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.workloads import Kind, Postgres, Redis, SecretRef, VolumeSpec
+from loggos.security.grants import Operation, Principal, ResourceType
+from tests.fleet.machine.test_volumes import VolumeWorld
+from tests.fleet.machine.world import service
+
+SETTLE = 30  # ticks
+DATA = (VolumeSpec("data", is_backed_up=True),)
+WEB = service("shop.web", application="shop", volumes=DATA, routes=("shop.example.org",), inherits_secrets=True)
+DATABASE = service("shop.db", count=3, application="shop", volumes=(VolumeSpec("data"),), postgres=Postgres(retention_days=14))
+CACHE = service("shop.cache", application="shop", volumes=DATA, redis=Redis())
+
+
+@pytest.mark.parametrize(
+    ("allowed", "denied", "expected"),
+    [
+        ("deploy", "", "DESCRIBE READ DEPLOY"),
+        ("submit", "", "DESCRIBE WRITE DEPLOY"),
+        ("all", "", "DESCRIBE READ WRITE DEPLOY"),
+        ("logs", "", "DESCRIBE READ"),
+        ("all", "submit", "DESCRIBE READ"),
+        ("deploy", "submit", "DESCRIBE READ"),
+        ("deploy", "logs", "DESCRIBE DEPLOY"),
+    ],
+)
+def test_deploy_is_a_part_of_submit(allowed, denied, expected):
+    grants = make_grants("ci", "application", "shop", [allowed], is_exact=False, is_deny=False)
+    grants += make_grants("ci", "application", "shop", [denied], is_exact=False, is_deny=True) if denied else []
+    user = Principal("ci", grants=tuple(grants))
+    names = ["DESCRIBE", "READ", "WRITE", "DEPLOY", "EXEC", "SUPERUSER"]
+    assert [each for each in names if user.allows(Operation[each], ResourceType.FLEET, "shop.web")] == expected.split()
+    assert not user.allows(Operation.DEPLOY, ResourceType.FLEET, "shop-staging.web")
+
+
+def test_only_the_fleet_has_the_operation():
+    with pytest.raises(ConfigError, match="has no operation deploy"):
+        make_grants("ci", "streams", "orders", ["deploy"], is_exact=False, is_deny=False)
+
+
+class World(VolumeWorld):
+    level = RELEASES_LEVEL
+
+
+def shop(*specs, nodes=1):
+    world = World(nodes)
+    world.do(ChangeSecrets("shop", (("shop.KEY", b"1"),)))
+    world.do(Deploy(specs))
+    world.run(SETTLE)
+    return world
+
+
+def test_only_a_change_that_deletes_data_is_a_loss():
+    world = shop(WEB, DATABASE, CACHE)
+    cases = {
+        replace(DATABASE, postgres=Postgres(retention_days=13)): "lower the retention",
+        replace(DATABASE, postgres=Postgres()): "lower the retention",
+        replace(DATABASE, count=1): "lower the replicas",
+        replace(CACHE, redis=Redis((("maxmemory-policy", "allkeys-lru"),))): "evict",
+        replace(CACHE, resources=replace(CACHE.resources, memory_mib=1)): "evict",
+        replace(WEB, volumes=(VolumeSpec("data"),)): "turn off the backup",
+        replace(WEB, kind=Kind.TASK, is_temporary=True): "temporary",
+    }
+    for spec, expected in cases.items():
+        assert expected in " ".join(losses(world.machine, spec))
+    longer = replace(DATABASE, postgres=Postgres(retention_days=30, extensions=("pg_trgm",)))
+    for spec in WEB, DATABASE, CACHE, longer, replace(WEB, volumes=()), replace(DATABASE, name="shop.other"):
+        assert not list(losses(world.machine, spec))
+    world.do(SeedDatabase("shop.db", b"seed"))
+    world.do(Stop("shop.db", is_removed=True))
+    assert "the removed database" in " ".join(losses(world.machine, DATABASE))
+
+
+def test_a_release_without_a_service_keeps_its_volume():
+    world = shop(WEB)
+    before = world.machine.volumes_of("shop.web")
+    world.do(Deploy((service("shop.other", application="shop"),)))
+    world.run(SETTLE)
+    assert "shop.web" not in world.machine.workloads and world.machine.volumes_of("shop.web") == before != []
+
+
+def test_the_revert_of_a_deployer_keeps_the_stored_secrets():
+    world = shop(WEB)
+    world.do(ChangeSecrets("shop", (("shop.KEY", b"2"), ("shop.LATER", b"1"))))
+    world.run(SETTLE)
+    world.do(RevertKeepingSecrets("shop", 1))
+    world.run(SETTLE)
+    assert [(each.name, each.version) for each in world.machine.spec_of(world.workload("shop.web")).secrets] == [("shop.KEY", 1)]
+    assert world.machine.secrets_of("shop") == {"shop.KEY": 2, "shop.LATER": 1}
+
+
+def report(world, node):
+    return world.propose(ReportDestruction("shop", world.machine.destructions["shop"].term, node))
+
+
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_a_destruction_leaves_no_row_and_frees_the_name_before_the_last_node_reports(was_removed):
+    world = shop(WEB, CACHE, nodes=2)
+    machine = world.machine
+    world.do(SeedDatabase("shop.cache", b"seed"))
+    world.do(SetSecret("shop-staging.KEY", b"1"))
+    if was_removed:
+        world.do(StopApplication("shop", is_removed=True))
+        world.run(SETTLE)
+        world.do(SetSecret("shop.AGAIN", b"1"))
+    world.do(DestroyApplication("shop"))
+    world.run(SETTLE)
+    for command in Deploy((WEB,)), SetSecret("shop.KEY", b"2"):
+        assert "is being destroyed" in world.propose(command).reason
+    assert "still has workloads or volumes" in report(world, SHARED).reason
+    world.do(DeleteVolumes(tuple(machine.volumes.keys())))
+    world.run(2)
+    assert report(world, 1).is_done and report(world, SHARED).is_done
+    assert [each.name for each in machine.secrets] == ["shop-staging.KEY"]
+    assert not any((machine.applications, machine.releases, machine.workloads, machine.revisions, machine.volumes))
+    assert machine.destructions["shop"].pending == (2,) and world.do(Deploy((WEB,))) == 1
+    assert report(world, 2).is_done and not machine.destructions and "shop" in machine.applications
+
+
+def test_a_destruction_spares_what_is_not_the_application_s():
+    world = World(1)
+    world.apply(service("bank.api"))
+    assert "belongs to no application" in world.propose(DestroyApplication("bank")).reason
+    world.do(SetSecret("example.key", b"1"))
+    world.apply(service("edge", secrets=(SecretRef("example.key"),)))
+    assert "edge receives the secret" in world.propose(DestroyApplication("example")).reason
+    assert "not the name of an application" in world.propose(DestroyApplication("")).reason
