@@ -46,6 +46,7 @@ def what_if(
     from loggos.cli.fleet import impact
     from loggos.cli.fleet.changes import try_file
     from loggos.cli.fleet.fit import renewed, show_changes
+    from loggos.cli.fleet.operator_choices import with_kept_counts
     from loggos.cli.fleet.text import print_json
     from loggos.fleet.api.fit import with_proxy
     from loggos.fleet.impact.engine import answer
@@ -63,7 +64,7 @@ def what_if(
             specs, queues, submission = try_file(api, file or Path(), env)
             changes = read_changes(api, specs, submission.workloads)
             state = with_peaks(state, changes)
-            specs = with_proxy(state.tables, specs)
+            specs = with_proxy(state.tables, with_kept_counts(specs, submission.workloads))
             scenario = replace(scenario, specs=specs, queues=tuple(queues), changed=renewed(submission.workloads))
     found = answer(state, scenario)
     if as_json:

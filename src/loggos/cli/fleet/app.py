@@ -11,8 +11,8 @@ from loggos.cli.fleet.export import export
 from loggos.cli.fleet.init import init
 from loggos.cli.fleet.inspection import logs, ls, show, why
 from loggos.cli.fleet.restart import restart
-from loggos.cli.fleet.run import start
 from loggos.cli.fleet.session import exec_command
+from loggos.cli.fleet.start import maintenance, start
 from loggos.cli.fleet.usage import history
 from loggos.cli.fleet.whatif import whatif
 from loggos.cli.framework import command_group
@@ -25,7 +25,7 @@ def fleet() -> None:
     """Do nothing. Without this callback, Typer would run a group's only command without its name."""
 
 
-for command in (init, apply, scale, revert, restart, start, stop, destroy):
+for command in (init, apply, scale, revert, restart, start, stop, maintenance, destroy):
     fleet_app.command(rich_help_panel="Change")(command)
 for change in (promote, expire):
     fleet_app.command(rich_help_panel="Change")(change)

@@ -11,6 +11,7 @@ from typer import Argument
 from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
+from loggos.cli.fleet.operator_choices import chosen_lines, maintenance_lines, state_of
 from loggos.cli.fleet.releasing import application_details, failure_output, print_failure, step_of
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
@@ -80,7 +81,7 @@ def _application_row(application: ApplicationView, wall_ms: int) -> tuple[str, .
     variant = f"{'preview' if mark.branch else mark.name} of {mark.base}" if mark else ""
     expiry = f"in {text.duration(max(mark.expires_wall_ms - wall_ms, 0))}" if mark and mark.branch else ""
     routes = ", ".join(application.routes)
-    return application.name, application.state, str(application.good or ""), ready, age, variant, expiry, routes
+    return application.name, state_of(application), str(application.good or ""), ready, age, variant, expiry, routes
 
 
 def releases(
@@ -127,7 +128,7 @@ def _standing(application: ApplicationView) -> str:
 
 
 def _headline(application: ApplicationView) -> str:
-    return f"{text.styled(application.name, bold=True)}: {text.coloured(application.state)} ({_standing(application)})"
+    return f"{text.styled(application.name, bold=True)}: {text.coloured(state_of(application))} ({_standing(application)})"
 
 
 def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) -> None:
@@ -150,6 +151,8 @@ def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) 
     if application.workloads:
         print("", *text.status_table(application.workloads, failing_services(standings)), "", sep="\n")
     _print_releases(details.releases[latest])
+    if lines := [*maintenance_lines(name, application.maintenance), *chosen_lines(application.workloads)]:
+        print("", *lines, sep="\n")
     print_standings(standings)
     if application.latest.failure or any(each.cause for each in application.workloads):
         print(f"\nThere is a problem. See `loggos fleet why {name}`.")
@@ -189,5 +192,7 @@ def explain_application(api: FleetClient, name: str, as_json: bool) -> None:
         print(f"\n{text.headline(status)}")
         explain(api, status.name, findings, shown_task=release.log_task)
     print_standings(missed)
-    if not (troubled or progress or release.failure or missed):
+    if application.maintenance:
+        print("", *maintenance_lines(name, application.maintenance), sep="\n")
+    elif not (troubled or progress or release.failure or missed):
         print("Nothing is wrong.")

@@ -18,6 +18,7 @@ from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.certificates import show_certificates
 from loggos.cli.fleet.choice import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
 from loggos.cli.fleet.destroy import confirm_removal, should_ask
+from loggos.cli.fleet.operator_choices import applied_lines, release_settings
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
@@ -110,13 +111,13 @@ def release_file(
 
         finish_dry_run(api, options.cluster, specs, read.queues, submission, as_json=options.as_json)
     elif submission.application:
-        _finish_release(api, submission, options)
+        finish_release(api, submission, options)
     else:
-        _finish(api, submission.workloads, options)
+        finish(api, submission.workloads, options)
     if not (options.detach or is_dry_run):
         _check_ports(api, specs)
     routes = [route for spec in specs for route in spec.proxied]
-    if routes and not (options.detach or is_dry_run or options.as_json):
+    if routes and not (options.detach or is_dry_run or options.as_json or submission.is_in_maintenance):
         _show_routes(api, routes)
     if not options.as_json:
         show_certificates(api, specs, is_dry_run=is_dry_run)
@@ -178,17 +179,7 @@ def _submit(
 ) -> Submission:
     arguments = {"specs": specs, "queues": file.queues, "is_dry_run": is_dry_run}
     arguments |= {"environment": file.environment} if file.environment else {}
-    try:
-        result = call_apply(api, **arguments, **claim)
-    except AdminError as error:
-        if "unknown field `environment`" in str(error):
-            raise CommandError(Situation.NEGATIVE_RESULT, "this cluster knows no environments: upgrade all nodes") from None
-        if "unknown field `commit`" in str(error):  # an agent of 0.15.0
-            return _submit(api, file, specs, {key: claim[key] for key in claim.keys() - {"commit"}}, is_dry_run=is_dry_run)
-        if "unknown field `project`" not in str(error):
-            raise
-        result = call_apply(api, **arguments)  # An agent of 0.7.0 knows no owners.
-    submission = msgspec.convert(result, Submission)
+    submission = msgspec.convert(_call_any_agent(api, arguments | release_settings(file) | claim), Submission)
     if submission.refusals:
         *others, last = [file.error(each.name, each.key, each.reason) for each in submission.refusals]
         for other in others:
@@ -197,11 +188,26 @@ def _submit(
     return submission
 
 
+def _call_any_agent(api: FleetClient, arguments: dict[str, Any]) -> object:
+    """Call `fleet.apply`, without the arguments that an older agent rejects and that a release can do without."""
+    try:
+        return call_apply(api, **arguments)
+    except AdminError as error:
+        unknown = next((name for name in arguments if f"unknown field `{name}`" in str(error)), "")
+        if what := {"environment": "environments", "pages": "pages of applications"}.get(unknown):
+            raise CommandError(Situation.NEGATIVE_RESULT, f"this cluster knows no {what}: upgrade all nodes") from None
+        if unknown not in ("project", "may_replace", "commit", "keeps"):
+            raise
+    return _call_any_agent(api, {name: value for name, value in arguments.items() if name != unknown})
+
+
 def _show_applied(submission: Submission, queues: Sequence[str], *, is_dry_run: bool) -> None:
     for each in submission.workloads:
         keys = ", ".join(dict.fromkeys(_KEYS.get(field, field) for field in each.changed))
         verb = f"would be {each.action}" if is_dry_run and each.action != "unchanged" else each.action
         print(text.wrapped(f"{each.name}: {verb}, revision {each.revision}{f' (changed: {keys})' if keys else ''}", "", "  "))
+        for line in applied_lines(each, is_dry_run=is_dry_run):
+            print(line)
     for name in submission.removed:
         print(f"{name}: {'would' if is_dry_run else 'will'} be removed after the release, because the file does not have it")
     if submission.runs_command and is_dry_run:
@@ -210,7 +216,7 @@ def _show_applied(submission: Submission, queues: Sequence[str], *, is_dry_run: 
         print(text.wrapped(f"queues{' that would be' * is_dry_run} set: {', '.join(queues)}", "", "  "))
 
 
-def _finish(api: FleetClient, applied: Sequence[Applied], options: ChangeOptions) -> None:
+def finish(api: FleetClient, applied: Sequence[Applied], options: ChangeOptions) -> None:
     """Wait for the rollout of what was applied. Raises CommandError if it fails."""
     revisions = {} if options.detach else {each.name: each.revision for each in applied}
     statuses = await_rollout(api, revisions, options.timeout_s, options.as_json)
@@ -219,7 +225,7 @@ def _finish(api: FleetClient, applied: Sequence[Applied], options: ChangeOptions
     require_success(statuses, revisions)
 
 
-def _finish_release(api: FleetClient, submission: Submission, options: ChangeOptions) -> None:
+def finish_release(api: FleetClient, submission: Submission, options: ChangeOptions) -> None:
     """Wait for a release, and then for what it does not wait for: the proxy, databases and tasks. Raises CommandError."""
     name = submission.application
     result = {"application": name, "release": submission.release, "applied": submission.workloads, "removed": submission.removed}
@@ -235,6 +241,8 @@ def _finish_release(api: FleetClient, submission: Submission, options: ChangeOpt
     own = tuple(each for each in application.workloads if each.name not in revisions)  # `statuses` is newer for the others
     if options.as_json:
         text.print_json({**result, "outcome": release, "workloads": [*own, *statuses]})
+    if application.maintenance:
+        warn(f"{name} is in maintenance mode: `loggos fleet maintenance {name} off` ends that")
     require_done(msgspec.structs.replace(application, workloads=own), release)
     require_success(statuses, revisions)
 
@@ -246,7 +254,8 @@ def scale(
 ) -> None:
     """Set a service's number of replicas.
 
-    It holds until the fleet file is applied again, or the autoscaler changes it.
+    It holds until the autoscaler changes it, or the fleet file is applied again. In an application it also outlasts `apply`,
+    unless the file names `replicas`.
 
     Example: loggos fleet scale api 5
     """
@@ -294,14 +303,14 @@ def revert(
             if options.detach or not made["warning"]:  # Otherwise the release's own warning is the last line.
                 warn(made["warning"] or "a revert undoes no migration: databases stay as they are")
             submission = Submission(application=application.name, release=made["number"])
-            _finish_release(api, submission, options)
+            finish_release(api, submission, options)
             return
         result = api.call_through_election("fleet.revert", is_repeatable=bool(revision), name=name, revision=revision)
         applied = msgspec.convert(result, Applied)
         if not options.as_json:
             print(f"{name}: reverted to revision {applied.revision}")
         is_service = msgspec.convert(api.call("fleet.show", retry_s=OUTAGE_S, name=name), Details).status.kind == "service"
-        _finish(api, [applied], options if is_service else dataclasses.replace(options, detach=True))
+        finish(api, [applied], options if is_service else dataclasses.replace(options, detach=True))
 
 
 def stop(

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet.impact import admin_client
+from loggos.cli.fleet.operator_choices import with_kept_counts
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.text import print_json, wrapped
 from loggos.client.admin_api import AdminError
@@ -38,6 +39,7 @@ def finish_dry_run(
     """Print what a submission changes and whether it fits, or the whole result of the dry run as JSON."""
     changes = read_changes(api, specs, submission.workloads)
     changed = renewed(submission.workloads)
+    specs = with_kept_counts(specs, submission.workloads)
     fit = _read_fit(api, specs, queues, changed)
     if fit is not None and fit.may_view_all:  # The agent judges without the history and the data, which this user may read.
         with suppress(AdminError):

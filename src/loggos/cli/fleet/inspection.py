@@ -15,6 +15,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, explain_application, failed_applications, find_application, show_application
+from loggos.cli.fleet.operator_choices import chosen_lines
 from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.releasing import application_details
 from loggos.cli.fleet.rollout import explain
@@ -165,6 +166,8 @@ def show(
         inputs = ", ".join(f"{key} {value}" for key, value in change.inputs.items() if not key.endswith("_ms"))
         what = change.what + (f" by {change.user}" if change.user else "") + (f" ({inputs})" if inputs else "")
         print(text.wrapped(what, f"{text.moment(change.wall_ms)}  "))
+    for line in chosen_lines([details.status]):
+        print("", line, sep="\n")
     print_standings(standings)
     if problem := text.problem(details.status):
         print(f"\nProblem: {problem}. See `loggos fleet why {name}`.")

@@ -1,4 +1,4 @@
-"""`loggos run` and `loggos fleet start`: run a batch task, show its output, and exit with its code."""
+"""`loggos run`: runs a batch task, shows its output, and exits with its code."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
 from loggos.cli.fleet.text import print_json
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
-from loggos.cli.options import MILLISECONDS, RESERVED_MIB, WorkloadArgument, as_typed
+from loggos.cli.options import MILLISECONDS, RESERVED_MIB, as_typed
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
@@ -105,28 +105,6 @@ def run(
     )
     with fleet_client(cluster) as api:
         _run(api, _with_folder(api, spec, folder) if folder else spec, is_detached=detach, as_json=as_json)
-
-
-def start(
-    name: WorkloadArgument,
-    detach: Annotated[bool, Option("--detach", "-d", help="Print the run's number, and do not wait")] = False,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
-    as_json: JsonOption = False,
-) -> None:
-    """Run a scheduled or finished task now.
-
-    This shows the run's output, and exits with its code. After Ctrl-C the run continues.
-
-    Example: loggos fleet start report
-    """
-    with fleet_client(cluster) as api:
-        number = api.call_through_election("fleet.start", is_repeatable=False, name=name)["run"]
-        if not detach:
-            raise typer.Exit(follow_run(api, name, number, as_json=as_json))
-        if as_json:
-            print_json({"name": name, "run": number})
-        else:
-            print(f"{name}: started run {number}")
 
 
 def parsed(option: str, parse: Callable[[object], T], value: object) -> T:

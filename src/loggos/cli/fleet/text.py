@@ -30,7 +30,7 @@ _TASKS_SHOWN: Final = 3  # of a finding; the rest are counted
 _COLOURS: Final = {
     **dict.fromkeys(("ready", "succeeded", "scheduled", "running", "done", "streaming"), "green"),
     **dict.fromkeys(("rolling", "pending", "starting", "unready", "draining", "stopping", "degraded", "reverted"), "yellow"),
-    **dict.fromkeys(("unknown", "waiting", "preparing", "releasing", "removing"), "yellow"),
+    **dict.fromkeys(("unknown", "waiting", "preparing", "releasing", "removing", "maintenance"), "yellow"),
     **dict.fromkeys(("failed", "reverting", "lost", "down", "read-only", "failing", "damaged"), "red"),
 }
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from loggos.fleet.api.calls import FleetRight, allows
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import status_of
-from loggos.fleet.api.views import ApplicationView, ReleaseChanges, ReleaseView, Status, WorkloadChange
+from loggos.fleet.api.views import ApplicationView, MaintenanceView, ReleaseChanges, ReleaseView, Status, WorkloadChange
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.applications import Application, AppRelease, ReleaseState, prefix_of
 from loggos.fleet.controller.releases import unfinished_services
@@ -35,8 +35,15 @@ def application_view(machine: FleetStateMachine, application: Application, viewe
         project=owner.project.label if owner else "",
         routes=tuple(dict.fromkeys(route for each in workloads if not each.is_removed for route in machine.spec_of(each).routes)),
         workloads=statuses,
+        maintenance=maintenance_view(application),
         environment=application.environment,
     )
+
+
+def maintenance_view(application: Application) -> MaintenanceView | None:
+    """Return an application's maintenance mode if it is on, without evidence from the proxies."""
+    row = application.maintenance
+    return MaintenanceView(True, row.user, row.wall_ms) if row else None
 
 
 def _state(application: Application, latest: AppRelease, statuses: Sequence[Status]) -> str:
@@ -103,7 +110,7 @@ def _command_state(machine: FleetStateMachine, release: AppRelease) -> str:
     if command_of(machine, release) is None:
         return "none"
     if not release.run:
-        return "waiting" if release.state is ReleaseState.WAITING else "skipped"
+        return "waiting" if release.state is ReleaseState.WAITING and not release.starts else "skipped"
     if run := machine.runs.get(release.run):
         return run.state.name.lower()
     if release.failed_workload == scoped(release.application, RELEASE):
@@ -115,7 +122,7 @@ def _progress(machine: FleetStateMachine, release: AppRelease) -> str:
     command = scoped(release.application, RELEASE)
     if machine.is_rehearsal and release.state < ReleaseState.DONE:
         return "this cluster is a rehearsal, which runs no workloads"
-    if release.state is ReleaseState.WAITING and is_command_busy(machine, release.application):
+    if release.state is ReleaseState.WAITING and not release.starts and is_command_busy(machine, release.application):
         return f"waiting for an earlier release command to end; `loggos fleet stop {command}` interrupts it"
     if release.state is ReleaseState.WAITING:
         return "; ".join(f"waiting for {name}, which {why}" for name, why in awaited_services(machine, release).items())
@@ -148,4 +155,4 @@ def _warning(machine: FleetStateMachine, release: AppRelease) -> str:
     if not numbers:
         return ""
     which = f"release{'s' * (len(numbers) > 1)} {', '.join(numbers)}"
-    return f"A revert undoes no migration: whatever the release command did for {which} stays in effect."
+    return f"A {'start' if release.starts else 'revert'} undoes no migration: whatever the release command did for {which} stays in effect."

@@ -12,7 +12,9 @@ from loggos.fleet.agent.closed_ports import with_closed_ports
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
 from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.api.choices import ChoiceApi, OfApplication
 from loggos.fleet.api.environments import promotable
+from loggos.fleet.api.maintenance import MaintenanceCheck
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
 from loggos.fleet.applications import Application, RevertApplication, StopApplication, prefix_of
 from loggos.fleet.release_rules import revert_target
@@ -23,17 +25,6 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 WATCH_PAUSE_S: Final = 0.05  # between two looks of a long poll, so that a busy fleet does not keep the agent computing them
-
-
-class OfApplication(Arguments, frozen=True):
-    """Names one application."""
-
-    application: str
-
-    @property
-    def name(self) -> str:
-        """The name on which the server checks the caller's right, also after a long poll."""
-        return prefix_of(self.application)
 
 
 class Show(OfApplication, frozen=True):
@@ -66,7 +57,9 @@ class ApplicationApi:
 
     def __init__(self, context: Agent) -> None:
         self._context = context
+        self._maintenance = MaintenanceCheck(context)
         self.routes: Routes = {
+            **ChoiceApi(context, self._maintenance).routes,
             "app.list": Route(FleetRight.VIEW, Arguments, self._list),
             "app.show": Route(FleetRight.VIEW, Show, self._show),
             "app.changes": Route(FleetRight.VIEW, OfRelease, self._changes),
@@ -85,7 +78,7 @@ class ApplicationApi:
         machine, wall_ms = self._context.machine, self._context.env.clock.wall_ms()
         names = [name for name in sorted(machine.applications.keys()) if allows(call.principal, FleetRight.VIEW, prefix_of(name))]
         views = tuple(application_view(machine, machine.applications[name], call.principal, wall_ms) for name in names)
-        return ApplicationListing(views, wall_ms, call.is_current)
+        return ApplicationListing(await self._maintenance.with_evidence(views), wall_ms, call.is_current)
 
     async def _show(self, call: Call, arguments: Show) -> ApplicationDetails:
         loop = asyncio.get_running_loop()
@@ -96,7 +89,8 @@ class ApplicationApi:
         if arguments.wait_ms:  # a long poll follows only the tables
             return details
         workloads = await with_closed_ports(self._context, details.application.workloads)
-        return msgspec.structs.replace(details, application=msgspec.structs.replace(details.application, workloads=workloads))
+        (view,) = await self._maintenance.with_evidence([msgspec.structs.replace(details.application, workloads=workloads)])
+        return msgspec.structs.replace(details, application=view)
 
     def _details(self, call: Call, name: str) -> ApplicationDetails:
         machine, wall_ms = self._context.machine, self._context.env.clock.wall_ms()

@@ -93,6 +93,7 @@ def _of_workload(rows: WorkloadRows) -> Iterator[Finding]:
         yield Finding("lost_bucket", what, "Apply its fleet file again as another user.")
     if workload.is_stopped:
         advice = "Apply its fleet file to start it again." if not rows.spec.is_temporary else ""
+        advice = f"Run `loggos fleet start {rows.started_as}`." if rows.started_as else advice
         yield Finding("stopped", "It was stopped.", advice, is_problem=False)
     elif rows.is_service and workload.rollout in (RolloutState.REVERTING, RolloutState.FAILED):
         yield from _of_failed_rollout(rows)

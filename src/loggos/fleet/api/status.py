@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.holds import Hold
 from loggos.fleet.api.diagnosis import NOT_FOUND, describe_exit, diagnose
-from loggos.fleet.api.views import ChangeView, Details, Finding, RevisionView, RunView, Status, TaskView
+from loggos.fleet.api.views import ChangeView, ChoiceView, Details, Finding, RevisionView, RunView, Status, TaskView
 from loggos.fleet.api.workload_rows import WorkloadRows
+from loggos.fleet.choices.rows import Choice
 from loggos.fleet.controller.replicas import REPLACED
 from loggos.fleet.table_rows import Cause, RolloutState, Run, RunState, Task, TaskState
 
@@ -42,7 +43,13 @@ def status_of(rows: WorkloadRows, wall_ms: int) -> Status:
         is_temporary=spec.is_temporary,
         failed_revision=workload.failed if workload.rollout in (RolloutState.REVERTING, RolloutState.FAILED) else 0,
         findings=diagnose(rows, wall_ms),
+        choices=tuple(map(choice_view, rows.choices)),
     )
+
+
+def choice_view(choice: Choice) -> ChoiceView:
+    """Return what the API says about an operator's choice."""
+    return ChoiceView(choice.is_stop, choice.replicas, choice.user, choice.wall_ms)
 
 
 def with_hold(status: Status, hold: Hold | None) -> Status:

@@ -28,6 +28,15 @@ class Finding(View, frozen=True):
     log_task: int = 0
 
 
+class ChoiceView(View, frozen=True):
+    """A user has stopped a workload of an application by name, or else has scaled it to `replicas`."""
+
+    is_stop: bool
+    replicas: int
+    user: str
+    wall_ms: int
+
+
 class Status(View, frozen=True):
     """A workload in one line. `ready` and `wanted` count a service's replicas, or the successful and all tasks of a last run.
 
@@ -47,6 +56,7 @@ class Status(View, frozen=True):
     is_temporary: bool
     failed_revision: int
     findings: tuple[Finding, ...]
+    choices: tuple[ChoiceView, ...] = ()
 
     @property
     def cause(self) -> Finding | None:
@@ -166,6 +176,8 @@ class Applied(View, frozen=True):
     action: str
     revision: int
     changed: tuple[str, ...] = ()  # the fields of the specification that differ
+    kept: tuple[ChoiceView, ...] = ()  # although the file says otherwise
+    overridden: tuple[ChoiceView, ...] = ()
 
 
 class Refusal(View, frozen=True):
@@ -186,6 +198,7 @@ class Submission(View, frozen=True):
     runs_command: bool = False  # the release command runs first
     removed: tuple[str, ...] = ()  # the application's workloads that are removed once the release is done
     warnings: tuple[str, ...] = ()
+    is_in_maintenance: bool = False
 
 
 class LogCursor(View, frozen=True):
@@ -261,6 +274,16 @@ class ReleaseChanges(View, frozen=True):
     workloads: tuple[WorkloadChange, ...]
 
 
+class MaintenanceView(View, frozen=True):
+    """An application's maintenance mode. A long poll tries no proxy, so it leaves the last two fields empty."""
+
+    is_on: bool
+    user: str = ""
+    wall_ms: int = 0
+    confirmed: tuple[int, ...] = ()  # the nodes whose proxies have just responded accordingly
+    unconfirmed: tuple[str, ...] = ()  # a sentence about each other proxy
+
+
 class ApplicationView(View, frozen=True):
     """An application. `state` is ready, degraded, releasing, reverting, reverted, failed, stopping, stopped or removing."""
 
@@ -272,6 +295,7 @@ class ApplicationView(View, frozen=True):
     routes: tuple[str, ...]
     workloads: tuple[Status, ...]
     environment: Environment | None = None
+    maintenance: MaintenanceView | None = None  # while it is on
 
 
 class Promotable(View, frozen=True):

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 from loggos.fleet.api.calls import FleetRight, allows
 from loggos.fleet.applications import is_release_command
+from loggos.fleet.choices.rows import Choice
+from loggos.fleet.choices.rules import choices_of, what_to_start
 from loggos.fleet.constraints import is_open_to
 from loggos.fleet.dependencies import leaving_users, why_unavailable
 from loggos.fleet.table_rows import Change, FleetNode, Revision, Run, RunState, Task, TaskState, Workload
@@ -32,6 +34,8 @@ class WorkloadRows:
     is_rehearsal: bool = False
     unavailable: tuple[tuple[str, str], ...] = ()  # the services that it uses in vain, each with the reason
     outlasting: tuple[int, ...] = ()  # its draining replicas that wait for their users to stop
+    choices: tuple[Choice, ...] = ()
+    started_as: str = ""  # if it is stopped: the argument of `loggos fleet start` that starts it, if there is one
 
     @property
     def name(self) -> str:
@@ -103,6 +107,8 @@ def rows_of(machine: FleetStateMachine, workload: Workload) -> WorkloadRows:
         tuple(machine.nodes),
         machine.is_rehearsal,
         unavailable=tuple((used, why) for used in machine.spec_of(workload).uses if (why := why_unavailable(machine, used))),
+        choices=tuple(choices_of(machine, workload)),
+        started_as=what_to_start(machine, workload) if workload.is_stopped else "",
         outlasting=tuple(task.id for task in draining if leaving_users(machine, task)),
     )
 

@@ -24,6 +24,7 @@ from loggos.fleet.api.admission import (
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
 from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
+from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
 from loggos.fleet.api.environments import Variation
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
@@ -41,6 +42,7 @@ from loggos.fleet.applications import (
     scope_of,
 )
 from loggos.fleet.bounds import APPLY_SPECS_MAX
+from loggos.fleet.choices.rows import Pages
 from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.handlers.workloads import RejectedKeyError
@@ -84,6 +86,8 @@ class Submit(Arguments, frozen=True):
     commit: GitCommit | None = None
     environment: Environment | None = None
     promoted: tuple[str, int] | None = None  # the application and the release whose artifacts the specifications have
+    keeps: tuple[str, ...] | None = None  # as in AppRelease
+    pages: Pages | None = None
 
 
 class ListWorkloads(Arguments, frozen=True):
@@ -216,6 +220,7 @@ class WorkloadApi:
         if self._context.log.level >= RELEASES_LEVEL:
             command = variation.completed(msgspec.structs.replace(command, commit=arguments.commit))
             refusals = refusals or list(variation.refusals(command))
+        command = with_settings(command, arguments.keeps, arguments.pages, self._context.log.level)
         if not arguments.may_replace and not refusals:
             refusals += foreign_volumes(machine, specs, user)
             refusals += renamed_volumes(machine, specs, machine.released_application(specs))
@@ -237,6 +242,7 @@ class WorkloadApi:
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
         submission = self._outlook(stored, command)
         submission = msgspec.structs.replace(submission, warnings=(*submission.warnings, *variation.warnings(command)))
+        submission = with_warnings(submission) if arguments.keeps is None else submission
         given = stored[: len(specs)]
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies
         prefixes = {prefix_of(scope) for scope in map(scope_of, secrets) if scope in machine.applications}
@@ -283,7 +289,7 @@ class WorkloadApi:
 
     def _outlook(self, specs: list[WorkloadSpec], command: Deploy) -> Submission:
         machine, user = self._context.machine, command.user
-        applied = tuple(self._predict(spec, user) for spec in specs)
+        applied = tuple(with_choices(machine, self._predict(spec, user), spec, command) for spec in specs)
         if not (application := machine.released_application(specs)):
             return Submission(applied)
         own = [spec for spec in specs if is_released(spec)]
@@ -291,6 +297,7 @@ class WorkloadApi:
             applied,
             application=application,
             release=machine.repeated_release(application, own, command) or machine.next_release(application),
+            is_in_maintenance=application in machine.applications and bool(machine.applications[application].maintenance),
             runs_command=any(is_release_command(spec) and needs_command(machine, spec) for spec in own),
             removed=tuple(left_out(machine, application, (spec.name for spec in own))),
         )
@@ -383,7 +390,8 @@ class WorkloadApi:
         running = [each for each in machine.workloads_of(application) if not each.is_stopped]
         if services := [each for each in running if machine.spec_of(each).kind is Kind.SERVICE]:
             return services
-        raise ApiError(f"{application} has no running service: start it with `loggos fleet apply`", 409)
+        what = application if machine.applications[application].is_stopped else f"{application}.SERVICE"
+        raise ApiError(f"{application} has no running service: start it with `loggos fleet start {what}`", 409)
 
     def _audit(self, call: Call, action: str, **details: object) -> None:
         self._context.access.record_administration(call.principal, f"fleet {action}", call.client, **details)

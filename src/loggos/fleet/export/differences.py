@@ -12,6 +12,7 @@ from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METR
 from loggos.fleet.export.pods import SECRET_KEY, SETTINGS_NAME, application_secret, keeps_shell
 from loggos.fleet.fleet_file.key import Key, in_order
 from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS, own_keys
+from loggos.fleet.fleet_file.pages import page_paths
 from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import shown
@@ -68,6 +69,8 @@ def _of_application(file: FleetFile) -> Iterator[tuple[str, str]]:
     yield "name", "a changed secret restarts no pod, and a value in env takes precedence over it"
     if any(map(is_release_command, file.specs)):
         yield "release", "the release command is a Job, which only the order of the commands runs before the rollout"
+    for key in page_paths(file):
+        yield key, "the page is not exported: configure it in your ingress controller"
     if any(spec.build for spec in file.specs):
         yield "build", "the Dockerfile runs build without secrets: give it placeholders for those that it needs"
 

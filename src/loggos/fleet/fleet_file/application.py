@@ -17,7 +17,8 @@ from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.secrets.variables import is_variable, variable_problem
 from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
 
-APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables")
+PAGE_KEYS: Final = ("maintenance_page", "error_page")  # in the order of the fields of Pages; pages.py reads them
+APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables", *PAGE_KEYS)
 RELEASE_KEYS: Final = ("command", "timeout", *SHARED_KEYS)
 APPLICATION_CHARS_MAX: Final = 30  # leaves half of a full name to a workload or secret
 DERIVED_CHARS_MAX: Final = 45  # of an environment or a preview of such an application

@@ -21,6 +21,7 @@ from loggos.fleet.code.bundle import Bundler
 from loggos.fleet.code.folder import list_folder
 from loggos.fleet.code.lock import Target
 from loggos.fleet.code.requirements import Packaging
+from loggos.fleet.fleet_file.pages import page_paths
 from loggos.fleet.fleet_file.reader import FleetFile, read_fleet_file
 from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.spec_levels import SPEC_LEVEL
@@ -54,7 +55,9 @@ def upload_sources(
     def code_of(folder: Path, packaging: Packaging, may_submit: bool) -> Code:
         names = [spec.name for spec in file.specs if file.sources[spec.name].folder == folder and not spec.application]
         deployed = {_deployed_archive(api, name) for name in names} - {""}
-        return uploader.folder(folder, packaging, partial(_is_fleet_file, file.path.resolve(), may_submit), deployed)
+        is_fleet_file = partial(_is_fleet_file, file.path.resolve(), may_submit)
+        pages = {path.resolve() for path in page_paths(file).values()}
+        return uploader.folder(folder, packaging, lambda path: path in pages or is_fleet_file(path), deployed)
 
     images = ImageSources(file, api, uploader.image, uploader.send, report, is_dry_run)
     specs = []

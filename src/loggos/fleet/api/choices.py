@@ -1,0 +1,135 @@
+"""The routes that start what was stopped and set maintenance mode, and what `fleet.apply` says about an operator's choices."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from loggos.fleet.api.admission import require_rights_to_run
+from loggos.fleet.api.application_status import maintenance_view, release_view
+from loggos.fleet.api.calls import FleetRight, Routes, commit, require
+from loggos.fleet.api.status import choice_view
+from loggos.fleet.api.views import Applied, MaintenanceView, ReleaseView, Submission
+from loggos.fleet.api.workload_rows import find_rows
+from loggos.fleet.applications import Deploy, prefix_of
+from loggos.fleet.choices.rows import Pages, Resume, SetMaintenance, StartApplication
+from loggos.fleet.choices.rules import choices_of, outlasts
+from loggos.fleet.release_rules import declared_replicas
+from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.workloads import WorkloadSpec
+from loggos.node.api import ApiError, Arguments, Call, Route
+from loggos.node.feature_levels import level_not_active_error
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.api.maintenance import MaintenanceCheck
+    from loggos.fleet.tables import FleetTables
+
+
+class OfWorkload(Arguments, frozen=True):
+    """Names one workload of an application."""
+
+    name: str
+
+
+class OfApplication(Arguments, frozen=True):
+    """Names one application."""
+
+    application: str
+
+    @property
+    def name(self) -> str:
+        """The name on which the server checks the caller's right, also after a long poll."""
+        return prefix_of(self.application)
+
+
+class Switch(OfApplication, frozen=True):
+    """Turns an application's maintenance mode on or off."""
+
+    is_on: bool
+
+
+class ChoiceApi:
+    """Serves `routes`. Repeating a call changes nothing. Every change is written to the audit log."""
+
+    def __init__(self, context: Agent, check: MaintenanceCheck) -> None:
+        self._context = context
+        self._check = check
+        self.routes: Routes = {
+            "app.start": Route(FleetRight.DEPLOY, OfApplication, self._start),
+            "app.maintenance": Route(FleetRight.DEPLOY, Switch, self._set_maintenance),
+            "fleet.resume": Route(FleetRight.SUBMIT, OfWorkload, self._resume),
+        }
+
+    def _require(self, command: str, application: str = "") -> None:
+        if application and application not in self._context.machine.applications:
+            raise ApiError(f"there is no application {application[:80]!r}: `loggos fleet apps` lists them", 404)
+        if self._context.log.level < RELEASES_LEVEL:
+            raise level_not_active_error(f"this use of `loggos fleet {command}`", RELEASES_LEVEL, self._context.log.level)
+
+    async def _start(self, call: Call, arguments: OfApplication) -> ReleaseView | None:
+        """Return the release that starts an application, or None if it is not stopped."""
+        machine, access, name = self._context.machine, self._context.access, arguments.application
+        self._require("start", name)
+        if machine.applications[name].is_stopped:
+            databases = [machine.revisions[each.name, each.revision] for each in machine.databases_to_start(name)]
+            for revision in (*databases, *machine.checked_start(name)):
+                require_rights_to_run(access, call, revision)
+            await commit(self._context, StartApplication(name, call.principal.name))
+            access.record_administration(call.principal, "fleet start", call.client, application=name)
+        latest = machine.releases_of(name)[-1]
+        view = release_view(machine, latest)
+        return view if latest.starts and not view.has_ended else None
+
+    async def _resume(self, call: Call, arguments: OfWorkload) -> Applied:
+        machine, access = self._context.machine, self._context.access
+        self._require("start")
+        workload = find_rows(machine, call, arguments.name).workload
+        if not workload.is_stopped:
+            return Applied(workload.name, "unchanged", workload.revision)
+        require_rights_to_run(access, call, machine.checked_resumption(workload))
+        revision = await commit(self._context, Resume(workload.name, call.principal.name))
+        access.record_administration(call.principal, "fleet start", call.client, workload=workload.name)
+        return Applied(workload.name, "resumed", revision)
+
+    async def _set_maintenance(self, call: Call, arguments: Switch) -> MaintenanceView:
+        machine, access, name = self._context.machine, self._context.access, arguments.application
+        self._require("maintenance", name)
+        for workload in machine.workloads_by_scope.of(name):  # a grant on the prefix does not override one that denies a name
+            require(access, call, FleetRight.DEPLOY, workload)
+        await commit(self._context, SetMaintenance(name, arguments.is_on, call.principal.name))
+        access.record_administration(call.principal, "fleet maintenance", call.client, application=name, on=arguments.is_on)
+        application = machine.applications.get(name)
+        return await self._check.confirm(name, (application and maintenance_view(application)) or MaintenanceView(is_on=False))
+
+
+def with_settings(command: Deploy, keeps: tuple[str, ...] | None, pages: Pages | None, level: int) -> Deploy:
+    """Return the command with what the caller's file says besides specifications. Below RELEASES_LEVEL no choice is kept."""
+    if pages and level < RELEASES_LEVEL:
+        raise level_not_active_error("an application's own page", RELEASES_LEVEL, level)
+    return replace(command, keeps=keeps or (), pages=pages) if level >= RELEASES_LEVEL else command
+
+
+def with_warnings(submission: Submission) -> Submission:
+    """Return the result for a client that knows no choices, and so overrides them all. It prints only the warnings."""
+    overrides = [(each.name, choice) for each in submission.workloads for choice in each.overridden]
+    told = [f"this overrides the {'stop' if each.is_stop else 'count'} that was chosen for {name}" for name, each in overrides]
+    told += [f"{submission.application} is in maintenance mode"] * submission.is_in_maintenance
+    return replace(submission, warnings=(*submission.warnings, *told))
+
+
+def with_choices(tables: FleetTables, applied: Applied, spec: WorkloadSpec, command: Deploy) -> Applied:
+    """Return what a submission does to a workload, with the choices that it keeps against its file, or overrides."""
+    workload = tables.workloads.get(spec.name)
+    kept, overridden = [], []
+    for choice in choices_of(tables, workload) if workload else ():
+        if not choice.is_stop and choice.replicas == declared_replicas(spec) and spec.autoscale is None:
+            continue
+        if outlasts(choice, spec, command.keeps):
+            kept.append(choice_view(choice))
+        else:
+            overridden.append(choice_view(choice))
+    is_only_choice = bool(kept) and applied.action == ("resumed" if kept[-1].is_stop else "scaled")
+    action = "unchanged" if is_only_choice else applied.action
+    return replace(applied, action=action, kept=tuple(kept), overridden=tuple(overridden))

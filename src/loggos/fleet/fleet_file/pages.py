@@ -1,0 +1,47 @@
+"""Reads the pages that [application] names. They go into the release, and not into its code, so a change restarts nothing."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from loggos.base.errors import InputError
+from loggos.fleet.choices.rows import PAGE_BYTES_MAX, Pages
+from loggos.fleet.fleet_file.application import PAGE_KEYS
+from loggos.fleet.fleet_file.values import parse_text
+from loggos.lib.tabular.text import decode_text, describe_error
+
+if TYPE_CHECKING:
+    from loggos.fleet.fleet_file.reader import FleetFile
+
+
+def page_paths(file: FleetFile) -> dict[str, Path]:
+    """Return the file of each key that is set. Raises InputError."""
+    section = file.root.table("application")
+    return {key: file.path.absolute().parent / section.get(key, parse_text, "") for key in PAGE_KEYS if key in section}
+
+
+def read_pages(file: FleetFile) -> Pages | None:
+    """Return the texts of an application's pages, if it has any. Raises InputError."""
+    texts = {}
+    for key, path in page_paths(file).items():
+        try:
+            texts[key] = _read_page(path)
+        except InputError as error:
+            raise file.root.table("application").error(key, str(error)) from None
+    return Pages(*(texts.get(key, "") for key in PAGE_KEYS)) if texts else None
+
+
+def _read_page(path: Path) -> str:
+    try:
+        if not path.is_file():
+            raise InputError(f"{path} is not a file: write the path of an HTML page, relative to the fleet file")
+        with path.open("rb") as opened:
+            raw = opened.read(PAGE_BYTES_MAX + 1)
+    except OSError as error:
+        raise InputError(f"{path} cannot be read: {describe_error(error)}") from None
+    if len(raw) > PAGE_BYTES_MAX or len((text := decode_text(raw, str(path))).encode()) > PAGE_BYTES_MAX:
+        raise InputError(f"{path} is larger than {PAGE_BYTES_MAX >> 10} KiB: load large images from another host")
+    if not text.strip():
+        raise InputError(f"{path} is empty: write the page, or remove this key")
+    return text
