@@ -420,7 +420,7 @@ class Exchange:
             self._service.log_failure(self._replica, reason)
         self._end(monotonic(), False if status >= 500 and not self._tunnel_s else None, status)
         if self.response is None:
-            self.client.reject(status, reason, has_body=self.request.method != b"HEAD")
+            self.client.reject(status, reason, self.request)
         else:
             self.client.reset()
 
