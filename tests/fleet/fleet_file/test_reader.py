@@ -42,7 +42,8 @@ def test_every_key_reaches_the_specification() -> None:
         Source(),
     ]
     used_keys = {key for section in file.sections.values() for key in section.values}
-    assert used_keys == {*SHARED_KEYS, *SERVICE_KEYS, *TASK_KEYS, *PROXY_KEYS}
+    of_applications = {"assets"}  # this file is none, so tests/fleet/code/test_assets.py reads it
+    assert used_keys | of_applications == {*SHARED_KEYS, *SERVICE_KEYS, *TASK_KEYS, *PROXY_KEYS}
     used_fields = {name for spec in file.specs for name, value in msgspec.structs.asdict(spec).items() if value}
     set_elsewhere = {"code", "image", "is_run_as_submitter", "session", "application", "build", "inherits_secrets", "postgres"}
     set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query"}  # of databases, in test_keys.py
