@@ -78,14 +78,14 @@ def test_the_output_of_ended_tasks_goes_first(tmp_path):
     """Logs are bounded in total (moby#27957)."""
     layout = Layout(tmp_path)
     layout.create()
-    budget = LogBudget(layout, bytes_max=SEGMENT_BYTES + 100)
-    for task, size in ((1, 60), (2, 60)):
+    budget = LogBudget(layout, bytes_max=SEGMENT_BYTES + 10_000)
+    for task, size in ((1, 6_000), (2, 6_000)):
         budget.open(task)
         LogWriter(layout.output(task), "stderr").write(bytes(size))
         budget.close(task)
     budget.open(3)
     running = LogWriter(layout.output(3), "stdout")
-    running.write(bytes(SEGMENT_BYTES + 30))
+    running.write(bytes(SEGMENT_BYTES + 3_000))
     budget.trim([3])
     assert sorted(path.name for path in layout.logs.iterdir()) == ["2", "3"]
     running.write(bytes(SEGMENT_BYTES))

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Collection, Sequence
-from typing import Annotated, Final, Protocol
+from typing import Annotated, Final, Literal, Protocol
 
 import msgspec
 
+from loggos.fleet.runner import log_text
 from loggos.fleet.runner.log_text import contains, readable
 
-NOTICES: Final = "loggos"  # the stream in which a task's shim reports dropped lines
-NEVER_US: Final = 1 << 62
+NOTICES: Final = log_text.NOTICES
+NEVER_US: Final = log_text.NEVER_US
 TEXTS_MAX: Final = 16
 TEXT_CHARS_MAX: Final = 1_000
 
 Key = tuple[int, int, str, int]  # the time, task, stream and offset of an entry, by which entries are ordered
+# "search" reads by time, up to the present. "begin" does too, but leaves the entries that may still grow to "follow", which reads
+# on from a position. "ship" is like "follow", but also waits to see whether the last line introduces a traceback.
+Mode = Literal["search", "begin", "follow", "ship"]
 Texts = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=TEXT_CHARS_MAX)], ...], msgspec.Meta(max_length=TEXTS_MAX)]
 
 
@@ -70,6 +74,7 @@ class Query(Filter, frozen=True, kw_only=True):
     workload: str = ""
     is_backward: bool = False  # the newest entry comes first
     after: Key | None = None  # the page begins beyond this key, in its direction
+    entries_max: int = 0  # that the caller needs of the page, or 0 if it needs all
 
     def admits(self, entry: Entry) -> bool:
         """Return whether an entry of the application belongs to this page or a later one."""
@@ -90,14 +95,15 @@ class Page(msgspec.Struct, frozen=True):
 
     data: bytes = b""
     next: Key | None = None  # `after` for the following page, if there may be one
-    position: Position | None = None  # after these entries, if they were read from a position
+    position: Position | None = None  # after these entries, or where a search by time ends
     has_more: bool = False  # from `position`, at once
     is_settling: bool = False  # an entry is held back for a moment, because a traceback may continue it
     skipped_bytes: int = 0  # were deleted before they could be read from the position
     begun_us: int = 0  # when the node's disk was first used
     trimmed_us: int = 0  # earlier entries may have been deleted for lack of space
     unstamped: dict[int, str] = {}  # the tasks that only the route `fleet.logs` can read, with their workloads
-    note: str = ""  # of an archive: what it may lack
+    absent: tuple[int, ...] = ()  # the tasks that the cluster has placed on the node, and of which it has nothing
+    note: str = ""  # what may be missing
     failure: str = ""  # why there are no entries
 
     def entries(self) -> list[Entry]:

@@ -160,7 +160,11 @@ class RunnerClient:
     async def read_log(self, task: int, stream: Literal["stdout", "stderr"], offset: int, size_max: int) -> LogChunk:
         """Return a task's output from `offset`. A negative offset counts from the end."""
         result = await self._call("read_log", task=task, stream=stream, offset=offset, size_max=size_max)
-        return LogChunk(result["offset"], b64decode(result["data"]), result["end"], result.get("is_incomplete", False))
+        return LogChunk(**known_fields(LogChunk, result) | {"data": b64decode(result["data"])})
+
+    async def log_call(self, call: str, wait_s: float = 0.0, **arguments: object) -> Any:
+        """Return the result of one of the calls that log_calls.py carries out. An older runner knows none of them."""
+        return await self._call(call, wait_s, **arguments)
 
     async def create_volume(self, key: str) -> None:
         """Create an empty volume durably, unless it exists."""

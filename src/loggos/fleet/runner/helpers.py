@@ -28,4 +28,5 @@ def launch_beside(helper: Launch, running: Launch, port: int) -> Launch:
         port=None,
         ports=(),
         restarts=False,
+        logs=None,
     )

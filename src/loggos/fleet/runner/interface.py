@@ -58,6 +58,18 @@ class VolumeUsage:
 
 
 @dataclass(frozen=True, slots=True)
+class LogSource:
+    """Whose output a task's is. An application's is kept for `keep_ms`, within `size_bytes` for all its tasks on the node."""
+
+    application: str = ""
+    workload: str = ""
+    release: int = 0
+    keep_ms: int = 0
+    size_bytes: int = 0
+    drops_floods: bool = False  # instead of making the task wait
+
+
+@dataclass(frozen=True, slots=True)
 class Launch:
     """Everything that the runner needs to start a task."""
 
@@ -95,6 +107,7 @@ class Launch:
     only_prepares: bool = False  # it ends after `prepare`, to which `run_ms` applies
     is_unprivileged: bool = False  # the command does not run as root, even if the runner's other tasks do
     uses: tuple[str, ...] = ()  # the names of the tasks that a runner which shuts down stops only after this one
+    logs: LogSource | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +161,7 @@ class Usage:
     run_ms: int = 0  # once a batch task has ended, since it may fall between two samples
     peak_bytes: int = 0  # the most that it has surely held (peaks.py); an older runner has this only with `run_ms`
     ceiling_bytes: int | None = None  # the most that it may have held: 0 until that is read, and None if it cannot be known
+    dropped_lines: int = 0  # of its output
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +181,7 @@ class LogChunk:
     data: bytes
     end: int  # the offset after the last byte that the task has written
     is_incomplete: bool = False  # the disk refused some of the stream, or the node has no output of the task
+    was_flooded: bool = False  # it is incomplete because the task wrote too fast
 
 
 class Runner(Protocol):

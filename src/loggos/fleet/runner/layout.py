@@ -67,6 +67,11 @@ class Layout:
         return self.root / "logs"
 
     @property
+    def trimmed_logs(self) -> Path:
+        """Until when each application's output was removed for lack of space, as a JSON object."""
+        return self.logs / "state" / "trimmed.json"
+
+    @property
     def volumes(self) -> Path:
         """One directory for each volume."""
         return self.root / "volumes"

@@ -17,14 +17,14 @@ from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Any, Final
 
-from loggos.fleet.runner.interface import LastExit, Launch, TaskStatus, VolumeMount
+from loggos.fleet.runner.interface import LastExit, Launch, LogSource, TaskStatus, VolumeMount
 
 VERSION: Final = 1
 MESSAGE_BYTES_MAX: Final = 16 << 20  # a launch with its secrets, or the status of tens of thousands of tasks
 SOCKET_PATH_BYTES_MAX: Final = 103  # sun_path has 108 bytes on Linux and 104 on macOS, including a NUL
 
 # An older runner can do without these fields of a launch. They are sent beside the launch, where it ignores them.
-OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms", "hidden", "stop_signal", "uses")
+OPTIONAL_FIELDS: Final = ("account", "archive", "watchdog_ms", "hidden", "stop_signal", "uses", "logs")
 UNKNOWN_CALL: Final = "it does not know the call"  # begins that error in every release
 
 Message = dict[str, Any]
@@ -51,6 +51,8 @@ def launch_to_json(launch: Launch) -> Message:
     values["files"] = {name: b64encode(content).decode() for name, content in launch.files.items()}
     if launch.volumes:
         values["volumes"] = [asdict(mount) for mount in launch.volumes]
+    if launch.logs:
+        values["logs"] = asdict(launch.logs)
     return values
 
 
@@ -61,7 +63,12 @@ def launch_from_json(values: Message) -> Launch:
     converted: Message = {name: tuple(value) if isinstance(value, list) else value for name, value in values.items()}
     converted["files"] = {name: b64decode(content) for name, content in values["files"].items()}
     converted["volumes"] = tuple(VolumeMount(**mount) for mount in values.get("volumes", ()))
-    return Launch(**converted)
+    return Launch(**converted | {"logs": log_source_of(values)})
+
+
+def log_source_of(values: Message) -> LogSource | None:
+    """Return the source of an encoded launch's output."""
+    return LogSource(**known_fields(LogSource, values["logs"])) if values.get("logs") else None
 
 
 def status_to_json(status: TaskStatus) -> Message:

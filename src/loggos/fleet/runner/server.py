@@ -140,6 +140,8 @@ class Server:
         self._selector = selector
         self._calls: dict[socket.socket, _Call] = {}  # oldest first
         self._waiting: dict[socket.socket, tuple[int, int]] = {}  # the version that each `status` call has, and when it is due
+        self._awaiting_output: dict[socket.socket, int] = {}  # the version that each `written` call has
+        self._logs = supervisor.log_calls
         self._agent_gone_ms = 0
         self._notifier = Notifier(os.environ)
         self._ping_at_ms = 0
@@ -168,6 +170,7 @@ class Server:
                 self._supervisor.collect()
             self._supervisor.check_shims()
             self._supervisor.relay.advance()
+            self._advance_logs()
             if (owner := self._polled_owner) and getattr(read_process(owner.pid), "started", None) != owner.started:
                 self._shutdown.hurry(ABANDONED_MS)
             for connection, (version, due_ms) in list(self._waiting.items()):
@@ -179,6 +182,13 @@ class Server:
                 self._notifier.send("WATCHDOG=1")
         for connection in self._calls:
             connection.detach()
+
+    def _advance_logs(self) -> None:
+        self._logs.store.advance()
+        for connection, version in list(self._awaiting_output.items()):
+            if written := self._logs.written(version):
+                del self._awaiting_output[connection]
+                self._answer(self._calls[connection], {"result": written})
 
     def _advance_shutdown(self) -> bool:
         is_agent_current = bool(self._waiting)  # a call that had an older version has been answered
@@ -195,6 +205,8 @@ class Server:
             delays_ms.append(self._supervisor.check_at_ms - now_ms())
         if self._supervisor.relay.due_ms:
             delays_ms.append(self._supervisor.relay.due_ms - now_ms())
+        if self._logs.store.due_ms:
+            delays_ms.append(self._logs.store.due_ms - now_ms())
         if self._polled_owner:
             delays_ms.append(OWNER_POLL_MS)
         return max(min(delays_ms), 0) / 1000 if delays_ms else None
@@ -243,6 +255,7 @@ class Server:
     def _close(self, call: _Call) -> None:
         if self._calls.pop(call.connection, None):
             self._waiting.pop(call.connection, None)
+            self._awaiting_output.pop(call.connection, None)
             self._selector.unregister(call.connection)
             call.connection.close()
 
@@ -306,6 +319,17 @@ class Server:
                 result = self._supervisor.relay.update(request["services"])
             case "usage":
                 result = [asdict(usage) for usage in self._supervisor.usage()]
+            case "written":
+                self._awaiting_output[call.connection] = int(request["after"])
+                return None
+            case "read_page":
+                self._logs.read_page(request, call.connection)
+                self._close(call)
+                return None
+            case "retain_logs":
+                result = self._logs.store.retain(request["applications"])
+            case "erase_logs":
+                result = self._logs.erase(request["application"], request["tasks"], request["is_repeated"])
             case "read_log" if request["stream"] not in STREAMS:
                 raise ValueError
             case "read_log":

@@ -2,7 +2,7 @@
 
 It is a subreaper, so every process of the task stays its descendant, and the task has ended once it has no child (F7). It copies
 the task's output to its log, restarts the command, and enforces the run time and the lease. The runner sends it the messages
-`stop`, `deadline_ms` and `ping`, and receives each change of the task's status. If the runner dies, the shim kills the task.
+`stop`, `deadline_ms`, `erase` and `ping`, and receives each change of its status. If the runner dies, the shim kills the task.
 
 The lease does not depend on any process running (F6): at the deadline a kernel timer kills a shim that has not yet killed its
 task, and the shim's death kills the task's process group.
@@ -34,12 +34,15 @@ from loggos.fleet.runner.interface import (
     Ending,
     LastExit,
     Launch,
+    LogSource,
     TaskStatus,
 )
 from loggos.fleet.runner.kernel import DeadMansSwitch, KillTimer, now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import POLL_MS, Limiter, measure
-from loggos.fleet.runner.logs import STREAMS, LogWriter, read_log
+from loggos.fleet.runner.log_capture import Capture
+from loggos.fleet.runner.logs import PIECE_BYTES, STREAMS, read_log
+from loggos.fleet.runner.missing_programs import OUTPUT_BYTES, missing_program
 from loggos.fleet.runner.peaks import INTERVAL_MS, PeakMeter
 from loggos.fleet.runner.processes import descendants, reap, send_signal
 from loggos.fleet.runner.protocol import Message, encode, status_to_json, take_messages
@@ -56,9 +59,11 @@ KILL_AGAIN_MS: Final = 50  # a process may have forked while the others were kil
 LEASE_MARGIN_MS: Final = 50  # the shim kills this long before the kernel timer would kill the shim
 OOM_CHECK_MS: Final = 250  # between two readings of the counter after a shortage of memory
 OOM_BLAME_MS: Final = 5_000  # a failure this soon after an out-of-memory kill is attributed to it
-OUTPUT_BYTES_PER_MS: Final = 4 << 10  # about 4 MB/s; a task that writes faster is made to wait (F10)
+OUTPUT_BYTES_PER_MS: Final = 4 << 10  # about 4 MB/s; a task that writes faster is made to wait, unless it drops floods (F10)
 OUTPUT_READ_MS_MIN: Final = 4  # what each read counts for at least, so that a flood of tiny writes collects in the pipe
 OUTPUT_BURST_MS: Final = 2_000  # how far a task may be ahead of that rate
+ANNOUNCE_MS: Final = 500  # from a write until losses are reported, and the runner is told of an application's output
+SEGMENT_MS_MAX: Final = 3_600_000  # for which a segment of an application is written, so by which it can outlast its time
 PIPE_BYTES_MAX: Final = 1 << 20  # the largest pipe that Linux grants by default
 WAIT_MS_MAX: Final = 24 * 3_600_000  # poll(2) takes 32 bits
 
@@ -120,8 +125,9 @@ class Shim:
         self._peaks = PeakMeter(launch.memory_mib << 20, cgroup)
         self._disk_delays_ms = delays_until_full(layout.task(launch.task), launch.disk_mib << 20, self._on_disk_total)
         pipes = [os.pipe() for _ in STREAMS]
-        directory = layout.output(launch.task)
-        self._logs = {reader: LogWriter(directory, stream) for (reader, _), stream in zip(pipes, STREAMS, strict=True)}
+        self._logs = {reader: stream for (reader, _), stream in zip(pipes, STREAMS, strict=True)}
+        self._source = launch.logs or LogSource()
+        self._capture = Capture(layout.output(launch.task), self._source, now_ms())
         self._sandbox = Sandbox(launch, port, layout, hidden, [writer for _, writer in pipes], account)
 
     def run(self) -> None:
@@ -219,6 +225,9 @@ class Shim:
         for message in take_messages(self._received):
             if "ping" in message:
                 self._notify("alive")
+            elif "erase" in message:
+                self._capture.erase()
+                self._send({"erased": True})
             elif "stop" in message:
                 self._end(message["stop"], message["detail"], min(message["grace_ms"], self._launch.stop_ms))
             elif now_ms() < self._timers.get(self._warn, 0) < message["deadline_ms"] - self._launch.warning_ms:
@@ -240,12 +249,31 @@ class Shim:
             data = os.read(reader, PIPE_BYTES_MAX)
         except BlockingIOError:
             return 0
-        if self._logs[reader].write(data):
+        self._capture.write(self._logs[reader], data, now_ms())
+        if self._capture.take_rotation():
             self._notify("rotated")
+        self._after(ANNOUNCE_MS, self._announce_output)
         return len(data)
 
+    def _announce_output(self) -> None:
+        self._capture.report_losses()
+        if self._capture.dropped_lines:
+            self._measured["dropped_lines"] = self._capture.dropped_lines
+        if self._source.application:
+            self._after(min(self._source.keep_ms // 8, SEGMENT_MS_MAX), self._rotate)
+        if self._source.application or self._capture.dropped_lines:
+            self._notify("wrote")
+
+    def _rotate(self) -> None:
+        self._capture.rotate()
+        if self._capture.take_rotation():
+            self._notify("rotated")
+
     def _on_output(self, reader: int) -> None:
-        cost_ms = max(self._copy_output(reader) // OUTPUT_BYTES_PER_MS, OUTPUT_READ_MS_MIN)
+        size = self._copy_output(reader)
+        cost_ms = max(size // OUTPUT_BYTES_PER_MS, OUTPUT_READ_MS_MIN)
+        if self._source.drops_floods and (size >= PIECE_BYTES or self._capture.is_dropping):
+            cost_ms = 0 if size >= PIECE_BYTES else 1  # A pause would let the pipe fill, and so make the task wait.
         self._output_paid_ms = max(self._output_paid_ms, now_ms() - OUTPUT_BURST_MS) + cost_ms
         if self._output_paid_ms > now_ms():
             for paused in self._logs:
@@ -478,6 +506,7 @@ class Shim:
         self._timers.pop(self._poll_limits, None)
         for reader in self._logs:
             self._copy_output(reader)
+        self._capture.end_entries()
         self._count_oom_kills()
         if not run.is_preparing:
             if not self._launch.restarts:
@@ -511,6 +540,9 @@ class Shim:
             detail = f"it hung for {self._launch.watchdog_ms / 1000:g} s"
         elif self._limiter.has_too_many_processes:
             detail = f"it had more than {self._launch.processes_max} processes and threads"
+        elif code == 127 and container is None:  # The shell did not find a program.
+            errors = read_log(self._layout.output(self._launch.task), "stderr", -OUTPUT_BYTES, OUTPUT_BYTES).data
+            detail = missing_program(errors.decode(errors="replace"))
         return LastExit(ending, code, detail)
 
     def _conclude(self, last: LastExit) -> None:
@@ -532,6 +564,7 @@ class Shim:
 
     def _finish(self, last: LastExit) -> None:
         self._kill_timer.set(0)
+        self._announce_output()
         self._timers.clear()
         self._handlers.clear()
         with suppress(OSError):

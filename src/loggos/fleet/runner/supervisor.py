@@ -30,10 +30,19 @@ from loggos.fleet.runner.interface import ContainerSupport, Ending, LastExit, La
 from loggos.fleet.runner.kernel import IS_LINUX, close_descriptors, fork_with_signals_blocked, now_ms
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.limits import measure, measure_pressure
-from loggos.fleet.runner.logs import LogBudget
+from loggos.fleet.runner.log_calls import LogCalls
+from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.ports import PortPool
 from loggos.fleet.runner.processes import descendants, reap, send_signal
-from loggos.fleet.runner.protocol import Message, encode, launch_from_json, status_from_json, status_to_json, take_messages
+from loggos.fleet.runner.protocol import (
+    Message,
+    encode,
+    launch_from_json,
+    log_source_of,
+    status_from_json,
+    status_to_json,
+    take_messages,
+)
 from loggos.fleet.runner.relay import RelayProcess
 from loggos.fleet.runner.sandbox import explain, put_secret, scratch_removal_steps
 from loggos.fleet.runner.settings import RunnerSettings
@@ -83,7 +92,8 @@ class Supervisor:
         self._selector = selector
         self._shims_lock = shims_lock
         self._ports = PortPool(range(settings.ports[0], settings.ports[1] + 1))
-        self._logs = LogBudget(layout)
+        self._logs = LogStore(layout)
+        self.log_calls = LogCalls(self._logs, lambda number, message: self._send(self._live[number], message))
         self.volumes = Volumes(layout)
         self.relay = RelayProcess(self._ports, self._accounts, settings.hang_ms)
         self._tasks: dict[int, _Task] = {}
@@ -165,7 +175,7 @@ class Supervisor:
         task = self._add(number)
         try:
             self._layout.task(number).mkdir(mode=0o700, exist_ok=True)
-            self._logs.open(number)
+            self._logs.open(number, log_source_of(values))
             launch = launch_from_json(values | {"task": number})
             if launch.beside:
                 running = self._live.get(launch.beside)
@@ -285,6 +295,7 @@ class Supervisor:
             self._accounts.continue_removal()
         self.volumes.advance()
         codes, _ = reap()
+        self.log_calls.readers.difference_update(codes)
         if self.relay.pid in codes:
             self.relay.on_exit()
         for task in list(self._live.values()):
@@ -297,7 +308,8 @@ class Supervisor:
                     self._publish_end(task, task.final)
         if not self.is_clearing:
             return
-        orphans = descendants(os.getpid(), excluded={self.relay.pid, *(task.shim for task in self._live.values())})
+        children = {self.relay.pid, *self.log_calls.readers, *(task.shim for task in self._live.values())}
+        orphans = descendants(os.getpid(), excluded=children)
         for process in orphans:
             send_signal(process, signal.SIGKILL)
         for task in [task for task in self._live.values() if not task.shim]:
@@ -389,8 +401,8 @@ class Supervisor:
                 continue
             if "cpu_ms" in message:
                 task.cpu_ms = max(task.cpu_ms, message["cpu_ms"])
-            elif "rotated" in message:
-                self._logs.trim(self._live)
+            elif "status" not in message:
+                self.log_calls.on_report(task.status.task, message)
             elif (status := replace(status_from_json(message["status"]), ports=task.status.ports)).phase == "ended":
                 task.final = status
             else:
@@ -416,7 +428,6 @@ class Supervisor:
         for port in filter(None, (status.port, *dict(status.ports).values())):
             self._ports.release(port)
         self._logs.close(status.task)
-        self._logs.trim(self._live)
         with suppress(OSError):  # without the file, a later runner reports the task as lost
             self._layout.task(status.task).mkdir(mode=0o700, exist_ok=True)
             (self._layout.task(status.task) / _STATUS_FILE).write_bytes(encode(status_to_json(status)))

@@ -1,0 +1,121 @@
+"""What a shim does with its task's output: it stores it, drops the lines of a flood, and reports every loss in a third stream."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from loggos.fleet.runner.interface import LogSource
+from loggos.fleet.runner.log_text import NOTICES
+from loggos.fleet.runner.logs import FLOODED, STREAMS, LogWriter, remove_segment, segments
+
+ALL_STREAMS: Final = (*STREAMS, NOTICES)
+RATE_BYTES: Final = 2 << 20  # a second, of each stream, so that a flood on stdout costs no traceback on stderr
+BURST_BYTES: Final = 32 << 20  # how far a stream may be ahead of that rate
+LINE_COST_BYTES: Final = 100  # added for each line, so that short lines are bounded too
+_TOO_FAST: Final = (
+    f"the task wrote more than {RATE_BYTES >> 20} MiB or {RATE_BYTES // LINE_COST_BYTES // 1000 * 1000:,} lines a second"
+)
+_REFUSED: Final = "the node's disk refused them"
+
+
+class FloodGate:
+    """A token bucket that drops whole lines. Once it is empty, it stays shut for a second, so that what passes is coherent."""
+
+    def __init__(self, now_ms: int) -> None:
+        self._allowed_bytes = BURST_BYTES
+        self._checked_ms = now_ms
+        self._is_line_stored = False  # the start of an unfinished line has passed
+        self._is_line_dropped = False
+        self.is_shut = False
+
+    def admit(self, data: bytes, now_ms: int) -> tuple[bytes, int]:
+        """Return what may be stored, and the number of lines that were dropped or cut short."""
+        self._allowed_bytes = min(self._allowed_bytes + (now_ms - self._checked_ms) * RATE_BYTES // 1000, BURST_BYTES)
+        self._checked_ms = now_ms
+        self.is_shut = self._allowed_bytes < (RATE_BYTES if self.is_shut else 0)
+        if self._is_line_dropped:
+            _, newline, data = data.partition(b"\n")
+            self._is_line_dropped = not newline
+        if not data:
+            return b"", 0
+        is_unfinished = not data.endswith(b"\n")
+        if self.is_shut:
+            ending = b"\n" if self._is_line_stored else b""
+            self._is_line_stored = False
+            self._is_line_dropped = is_unfinished
+            return ending, data.count(b"\n") + is_unfinished
+        self._allowed_bytes -= len(data) + LINE_COST_BYTES * data.count(b"\n")
+        self._is_line_stored = is_unfinished
+        return data, 0
+
+
+@dataclass(slots=True)
+class _Loss:
+    first_us: int
+    last_us: int = 0
+    lines: int = 0
+
+
+class Capture:
+    """The streams of one task."""
+
+    def __init__(self, directory: Path, source: LogSource, now_ms: int) -> None:
+        self._directory = directory
+        self._writers = {stream: LogWriter(directory, stream, keeps_all=bool(source.application)) for stream in ALL_STREAMS}
+        self._gates = {stream: FloodGate(now_ms) for stream in STREAMS if source.drops_floods}
+        self._losses: dict[tuple[str, str], _Loss] = {}  # that have yet to be reported, by stream and reason
+        self.dropped_lines = 0
+
+    @property
+    def is_dropping(self) -> bool:
+        """Whether a stream is beyond its rate."""
+        return any(gate.is_shut for gate in self._gates.values())
+
+    def write(self, stream: str, data: bytes, now_ms: int) -> None:
+        """Store what was just read. `now_ms` is monotonic."""
+        now_us = time.time_ns() // 1000
+        data, dropped = self._gates[stream].admit(data, now_ms) if self._gates else (data, 0)
+        if dropped and (stream, _TOO_FAST) not in self._losses:
+            self._writers[stream].note(FLOODED)
+        for reason, lines in ((_TOO_FAST, dropped), (_REFUSED, self._writers[stream].write(data, now_us))):
+            if lines:
+                loss = self._losses.setdefault((stream, reason), _Loss(now_us))
+                loss.last_us = now_us
+                loss.lines += lines
+                self.dropped_lines += lines
+
+    def report_losses(self) -> None:
+        """Write a notice for each loss, with the time at which it began. One that the disk refuses is left for the next call."""
+        for (stream, reason), loss in list(self._losses.items()):
+            seconds = max(loss.last_us - loss.first_us, 100_000) / 1e6
+            text = f"{loss.lines:,} lines of {stream} were dropped within {seconds:.1f} s, because {reason}\n"
+            if not self._writers[NOTICES].write(text.encode(), loss.first_us):
+                del self._losses[stream, reason]
+
+    def take_rotation(self) -> bool:
+        """Return whether a segment was completed since the last call."""
+        has_rotated = any(writer.has_rotated for writer in self._writers.values())
+        for writer in self._writers.values():
+            writer.has_rotated = False
+        return has_rotated
+
+    def end_entries(self) -> None:
+        """Keep the output of the next command apart from an unfinished line of the last one."""
+        for writer in self._writers.values():
+            writer.end_entry()
+
+    def rotate(self) -> None:
+        """Complete all segments, so that the runner can remove them when their time is up."""
+        for writer in self._writers.values():
+            writer.rotate()
+
+    def erase(self) -> None:
+        """Remove all output so far. Offsets keep counting."""
+        self.rotate()
+        self.end_entries()
+        for stream in ALL_STREAMS:
+            for offset in segments(self._directory, stream)[:-1]:
+                remove_segment(self._directory, stream, offset)

@@ -1,0 +1,135 @@
+"""Finds where the entries of a stream begin, while it is captured. An entry is a line, or all lines of a traceback.
+
+A mark is an offset with a time. From there to the next mark, either each line is an entry, or all bytes are one. Marks are never
+changed, so every reader finds the same entries, wherever it begins. A line is judged by as much of it as has arrived.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from loggos.fleet.runner.log_text import CONTROL_SEQUENCE
+
+JOIN_US: Final = 1_000_000  # after a longer pause, a line does not continue the one before
+LINE_US_MAX: Final = 60_000_000  # what a line gains later than this after its start is another entry
+ENTRY_BYTES: Final = 64 << 10  # a longer entry is cut at the next opportunity
+_JUDGED_BYTES: Final = 300  # of the start of a line
+_LEAD_LINES: Final = 8  # before a traceback's first frame, which may belong to it
+
+_COLOURS: Final = re.compile(CONTROL_SEQUENCE.encode())
+_CHAIN: Final = rb"During handling of the above exception|The above exception was the direct cause"
+_OPENERS: Final = {
+    "python": rb"Traceback \(most recent call",
+    "group": rb" +\+ Exception Group Traceback",
+    "file": rb' +File "',
+    "at": rb"[ \t]+at ",
+    "panic": rb"panic: |fatal error: ",
+    "goroutine": rb"goroutine \d+ \[",
+    "chain": _CHAIN,
+}
+_OPENER: Final = re.compile(b"|".join(b"(?P<%s>%s)" % (name.encode(), pattern) for name, pattern in _OPENERS.items()))
+_NEXT_OPENER: Final = re.compile(rb"\n(?:[ \t]*\x1b|%s)" % b"|".join(_OPENERS.values()))
+_FIRST_STATES: Final = {"python": "frames", "file": "frames", "panic": "go", "goroutine": "go", "chain": "chained"}
+_REST: Final = rb"\s|Caused by: |\}\s*$|Node\.js v|(DETAIL|HINT|CONTEXT|LINE \d+):|\[(SQL|parameters):|\(Background on"
+_GO: Final = rb"\s|goroutine |created by |\[signal |exit status |panic\(|[\w/%-]+\.[\w./*%-]*[(\[]|[\w./*%()-]+\Z"
+# By state, the lines that continue a traceback, each with the following state.
+_STEPS: Final = {
+    "frames": ((re.compile(rb" +[^ |+]| +\Z"), "frames"), (re.compile(b""), "rest")),
+    "rest": ((re.compile(_CHAIN), "chained"), (re.compile(_REST), "rest")),
+    "chained": ((re.compile(rb"\r?\n"), "chained"), (re.compile(b"Traceback"), "frames"), (re.compile(b""), "rest")),
+    "go": ((re.compile(_GO), "go"),),
+}
+# What precedes a traceback in the same write: Node's excerpt of the source, a message with a Java exception, or one line.
+_LEAD: Final = re.compile(rb"(?m)^(?:\S+:\d+\n.*\n\s*\^+\n(?:.*\n){1,5}|.+\n(?:[\w$]+\.)+[\w$]*(?:Exception|Error)\b.*\n|.+\n)\Z")
+_ALARM: Final = re.compile(rb"(?i)error|exception|fail|fatal|critical|panic|warn")
+
+
+class Mark(NamedTuple):
+    """The start of entries that were captured at `time_us`."""
+
+    offset: int
+    is_one_entry: bool
+    time_us: int
+
+
+class Marker:
+    """Marks one stream, from the start of a line. Times must not decrease."""
+
+    def __init__(self) -> None:
+        self._state = ""  # within a traceback, a key of _STEPS
+        self._entry = Mark(0, False, 0)  # where the last entry begins
+        self._line = b"\n"  # the start of the last line, if that is an entry of its own
+        self._is_mid_line = False
+        self._last_us = 0
+
+    def mark(self, data: bytes, offset: int, now_us: int) -> list[Mark]:
+        """Return the marks for the next bytes of the stream, which begin at `offset`. The first may be before that."""
+        position = self._first_line(data, offset, now_us)
+        marks: list[Mark] = []
+        plain_from = position  # no line from here on is part of a traceback
+        ended_at = -1  # the number of marks when a traceback last ended
+        while position < len(data):
+            end = data.find(b"\n", position) + 1 or len(data)
+            line = _COLOURS.sub(b"", data[position : min(end, position + _JUDGED_BYTES)])
+            if self._state:
+                self._state = next((state for pattern, state in _STEPS[self._state] if pattern.match(line)), "")
+                if not self._state:
+                    plain_from = position
+                    ended_at = len(marks)
+                    continue
+                if offset + position - self._entry.offset >= ENTRY_BYTES:
+                    self._begin(marks, Mark(offset + position, True, now_us))
+            elif found := _OPENER.match(line):
+                kind = found.lastgroup or ""
+                self._state = _FIRST_STATES.get(kind, "rest")
+                if kind == "chain" and ended_at >= 0:  # The lines in between were the rest of an exception's message.
+                    del marks[ended_at:]
+                elif position == plain_from and ended_at < 0 and self._is_header(kind, now_us):
+                    self._begin(marks, self._entry._replace(is_one_entry=True))
+                else:
+                    start = position if kind == "panic" else _lead(data, plain_from, position)
+                    self._begin(marks, Mark(offset + start, True, now_us))
+            else:
+                if position == plain_from:
+                    marks.append(Mark(offset + position, False, now_us))
+                following = _NEXT_OPENER.search(data, end - 1)
+                end = following.start() + 1 if following else len(data)
+            position = end
+        if marks and not self._state:
+            start = max(data.rfind(b"\n", 0, -1) + 1, plain_from)
+            self._entry = Mark(offset + start, False, now_us)
+            self._line = data[start : start + _JUDGED_BYTES]
+        self._is_mid_line = not data.endswith(b"\n")
+        return marks
+
+    def _first_line(self, data: bytes, offset: int, now_us: int) -> int:
+        """Return the first position at which an entry can begin."""
+        has_paused = now_us - self._last_us > JOIN_US
+        self._last_us = now_us
+        is_overdue = offset - self._entry.offset >= ENTRY_BYTES or now_us - self._entry.time_us > LINE_US_MAX
+        if has_paused or (self._is_mid_line and is_overdue):
+            self._state = ""
+            self._line = b"\n"
+        if self._is_mid_line and is_overdue:
+            return next((position for position, byte in enumerate(data[:4]) if byte >> 6 != 0b10), 0)  # not within a character
+        return (data.find(b"\n") + 1 or len(data)) if self._is_mid_line else 0
+
+    def _is_header(self, kind: str, now_us: int) -> bool:
+        """Return whether the last line of an earlier write introduces the traceback that begins here."""
+        if self._entry.is_one_entry or now_us - self._entry.time_us > JOIN_US or not self._line.strip():
+            return False
+        return kind in ("at", "file") or (kind != "panic" and bool(_ALARM.search(self._line)))
+
+    def _begin(self, marks: list[Mark], mark: Mark) -> None:
+        marks.append(mark)
+        self._entry = mark
+
+
+def _lead(data: bytes, floor: int, position: int) -> int:
+    """Return where the lines begin that introduce the traceback at `position`. None begins before `floor`."""
+    start = position
+    for _ in range(_LEAD_LINES):
+        start = max(data.rfind(b"\n", floor, max(start - 1, floor)) + 1, floor)
+    found = _LEAD.search(data, start, position)
+    return found.start() if found else position

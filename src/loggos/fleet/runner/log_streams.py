@@ -1,0 +1,133 @@
+"""Reads the entries of one stream from its segments and their indexes, while a shim may be writing them."""
+
+from __future__ import annotations
+
+import os
+import time
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from loggos.fleet.runner.log_marks import JOIN_US
+from loggos.fleet.runner.log_text import NEVER_US
+from loggos.fleet.runner.logs import INDEX, MARK, segments
+
+SETTLE_S: Final = 1.5 * JOIN_US / 1e6  # after the last write, until no further line can join the last entry
+BLOCK_BYTES: Final = 96 << 10  # of one read, which stays in the processor's cache
+
+Finder = Callable[[bytes], list[int] | None]  # returns the positions in a block that may be hits, or None for all
+Found = tuple[int, int, bytes]  # the time, offset and bytes of an entry
+
+
+class Span(NamedTuple):
+    """The entries of one index. They are in the order of time, and end at the offset `stop`."""
+
+    segment: int
+    first_us: int
+    last_us: int
+    start: int
+    stop: int
+
+
+class StoredStream:
+    """A stream as it was when this was created. What is removed meanwhile is left out."""
+
+    def __init__(self, directory: Path, stream: str) -> None:
+        self._prefix = f"{directory}/{stream}."
+        self._segments = segments(directory, stream)
+        self.start = self._segments[0] if self._segments else 0
+        self.end = 0
+        self._written_s = 0.0
+        with suppress(IndexError, OSError):
+            status = os.stat(f"{self._prefix}{self._segments[-1]}")
+            self.end = self._segments[-1] + status.st_size
+            self._written_s = status.st_mtime
+
+    def spans(self, start: int = 0) -> Iterator[Span]:
+        """Yield the spans that end after an offset, the last one first."""
+        stop = self.end
+        for segment in reversed(self._segments):
+            if stop <= start:
+                return
+            with suppress(OSError), open(f"{self._prefix}{segment}{INDEX}", "rb", buffering=0) as index:
+                if count := os.fstat(index.fileno()).st_size // MARK.size:
+                    place, first_us = MARK.unpack(index.read(MARK.size))
+                    _, last_us = MARK.unpack(os.pread(index.fileno(), MARK.size, (count - 1) * MARK.size))
+                    if place >> 1 < stop:
+                        yield Span(segment, first_us, last_us or NEVER_US - 1, max(place >> 1, self.start), stop)
+                        stop = place >> 1
+
+    def settled_end(self, *, is_eager: bool) -> tuple[int, bool]:
+        """Return where the entries of a running task end that cannot grow, and whether time alone will move that.
+
+        With `is_eager`, a complete line counts, although it may yet turn out to introduce a traceback.
+        """
+        span = next(self.spans(), None)
+        last = span and next(self.entries(span, is_backward=True), None)
+        if not last:
+            return self.end, False
+        _, offset, data = last
+        is_complete = data.endswith(b"\n")
+        if is_complete and (abs(time.time() - self._written_s) > SETTLE_S or (is_eager and data.count(b"\n") == 1)):
+            return self.end, False
+        return offset, is_complete
+
+    def entries(
+        self, span: Span, since_us: int = 0, until_us: int = NEVER_US, find: Finder | None = None, *, is_backward: bool = False
+    ) -> Iterator[Found]:
+        """Yield a span's entries from `since_us` and before `until_us`. With `find`, only the hits are parsed."""
+        try:
+            index = Path(f"{self._prefix}{span.segment}{INDEX}").read_bytes()
+        except OSError:
+            return
+        numbers = memoryview(index)[: len(index) - len(index) % MARK.size].cast("q")
+        while len(numbers) and not numbers[-1]:  # A loss of power can leave zeros at the end of a file.
+            numbers = numbers[:-2]
+        places = numbers[0::2]
+        times = numbers[1::2]
+
+        def offset_of(mark: int) -> int:
+            return min(max(places[mark] >> 1, span.start), span.stop) if mark < len(places) else span.stop
+
+        marks = [max(bisect_left(times, since_us), bisect_right(places, span.start << 1 | 1) - 1)]
+        last = min(bisect_left(times, until_us), bisect_left(places, span.stop << 1))
+        while marks[-1] < last:
+            marks.append(bisect_left(places, (offset_of(marks[-1]) + BLOCK_BYTES) << 1, marks[-1] + 1, last))
+        step = -1 if is_backward else 1
+        for first, following in list(pairwise(marks))[::step]:
+            base = offset_of(first)
+            block = self._read(base, offset_of(following))
+            hits = find(block) if find else None
+            wanted = (
+                range(first, following) if hits is None else {bisect_right(places, (base + hit) << 1 | 1) - 1 for hit in hits}
+            )
+            for mark in sorted(wanted, reverse=is_backward) if block else ():
+                offset = offset_of(mark)
+                data = block[offset - base : offset_of(mark + 1) - base]
+                parts = [(0, len(data))] if places[mark] & 1 and data else _lines(data, find(data) if find and hits else None)
+                for start, stop in parts[::step]:
+                    yield times[mark], offset + start, data[start:stop]
+
+    def _read(self, start: int, stop: int) -> bytes:
+        data = b""
+        with suppress(OSError):
+            for segment in self._segments[max(bisect_right(self._segments, start) - 1, 0) : bisect_left(self._segments, stop)]:
+                with open(f"{self._prefix}{segment}", "rb", buffering=0) as file:
+                    data += os.pread(file.fileno(), stop - start - len(data), start + len(data) - segment)
+        return data
+
+
+def _lines(data: bytes, hits: list[int] | None) -> list[tuple[int, int]]:
+    """Return the start and the end of each line, or of each that has a hit."""
+    if hits is not None:
+        return sorted({(data.rfind(b"\n", 0, hit) + 1, data.find(b"\n", hit) + 1 or len(data)) for hit in hits})
+    lines = []
+    start = 0
+    while start < len(data):
+        stop = data.find(b"\n", start) + 1 or len(data)
+        lines.append((start, stop))
+        start = stop
+    return lines
