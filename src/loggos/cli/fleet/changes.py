@@ -16,13 +16,13 @@ from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, find_application
 from loggos.cli.fleet.certificates import show_certificates
-from loggos.cli.fleet.choice import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
 from loggos.cli.fleet.destroy import confirm_removal, should_ask
 from loggos.cli.fleet.operator_choices import applied_lines, release_settings
 from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.releasing import await_release, await_removal, require_done
 from loggos.cli.fleet.rollout import ChangeOptions, Progress, await_rollout, explain, require_success, watch
 from loggos.cli.fleet.run import call_apply
+from loggos.cli.fleet.variants import EnvOption, ExpiresOption, HostOption, PreviewOption, read_chosen, without_shared_tables
 from loggos.cli.framework import YesOption
 from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError

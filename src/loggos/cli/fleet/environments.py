@@ -13,9 +13,9 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.changes import release_file
-from loggos.cli.fleet.choice import read_chosen, without_shared_tables
 from loggos.cli.fleet.destroy import destroy
 from loggos.cli.fleet.rollout import ChangeOptions
+from loggos.cli.fleet.variants import read_chosen, without_shared_tables
 from loggos.fleet.api.views import ApplicationListing, Promotable
 
 FileArgument = Annotated[Path, Argument(metavar="FILE", help="A fleet file, or a folder with fleet.toml")]

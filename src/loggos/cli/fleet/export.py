@@ -8,7 +8,7 @@ from typing import Annotated
 from typer import Argument, Option
 
 from loggos.cli.fleet import text
-from loggos.cli.fleet.choice import EnvOption, read_chosen
+from loggos.cli.fleet.variants import EnvOption, read_chosen
 from loggos.cli.framework import JsonOption
 
 
