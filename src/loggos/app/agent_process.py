@@ -64,9 +64,10 @@ from loggos.operations.databases.switchover_api import SwitchoverApi
 from loggos.operations.databases.upgrade_api import UpgradeApi
 from loggos.operations.databases.znodes import read_znode
 from loggos.operations.workloads.archive_rights import ArchiveRights
+from loggos.operations.workloads.artifact_exchange import ArtifactExchange
 from loggos.operations.workloads.bucket_launch import BucketStep
 from loggos.operations.workloads.code_api import CodeApi
-from loggos.operations.workloads.code_launch import CodeStep
+from loggos.operations.workloads.code_launch import CodeStep, keep_removing_caches
 from loggos.operations.workloads.code_store import CodeStore
 from loggos.operations.workloads.history import history_components
 from loggos.operations.workloads.image_api import ImageApi, ImageStep
@@ -178,7 +179,8 @@ class AgentProcess(NodeChild):
         self.databases = DatabaseStep(host)
         self._rotations = Rotations(host)
         bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)
-        code = CodeStep(agent, self.code_store)
+        code = CodeStep(agent, self.code_store, exchange=ArtifactExchange(agent, self.code_store, self.private_directory))
+        agent.env.spawner.spawn(keep_removing_caches(agent), "cache sweeper")
         connections = (bucket, addresses.provide, partial(complete_launch, host))
         return [renewal.record, code, images, *secrets, credentials.admit, *connections, *volumes, expand_variables]
 

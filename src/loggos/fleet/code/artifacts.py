@@ -132,6 +132,17 @@ def has_failed_build(tables: FleetTables, task: Task, wall_ms: int) -> bool:
     return any(failure_holds(tables, row, task, wall_ms) for row in rows)
 
 
+def with_last_rebuild(tables: FleetTables, spec: WorkloadSpec) -> WorkloadSpec:
+    """Return an applied specification that does not go back to a build which a user has replaced with `--rebuild`."""
+    code = spec.code
+    if code is None or code.rebuild or code.pinned or not (spec.build and spec.application):
+        return spec
+    releases = reversed(tables.releases_of(spec.application))
+    earlier = (tables.revisions[member].spec.code for release in releases for member in release.members)
+    rebuild = next((each.rebuild for each in earlier if each and each.archive == code.archive and each.rebuild), 0)
+    return replace(spec, code=replace(code, rebuild=rebuild))
+
+
 def pinned_code(tables: FleetTables, release: AppRelease, workload: str) -> Code | None:
     """Return the code of a release's member, with which any application starts from the files that this one started from.
 

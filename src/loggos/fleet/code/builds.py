@@ -1,14 +1,12 @@
-"""Runs an application's `build` command, and keeps its results on the node.
+"""Runs an application's `build` command. While the cluster cannot store its results (stored.py), each node keeps its own.
 
-The first task that needs a result builds it in its own working directory, under the entry's lock, and leaves a copy in the cache.
-The others wait for the lock and copy that. No running task depends on an entry, so any entry can be evicted.
+There, the first task that needs a result builds it in its own working directory, under the entry's lock, and leaves a copy in the
+cache. The others wait for the lock and copy that. No running task depends on an entry, so any entry can be evicted.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
-import stat
 import subprocess
 import threading
 from collections import deque
@@ -20,6 +18,8 @@ from typing import IO, Final
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import require_free_space
 from loggos.fleet.code.cache import COMPLETE, exclusively, last_use_s, mark_complete
+from loggos.fleet.code.trees import make_movable
+from loggos.fleet.runner.missing_programs import missing_program
 
 BUILD_S_MAX: Final = 600  # leaves a third of the time that a rollout allows for preparation to the requirements
 CACHE_BYTES_MAX: Final = 4 << 30
@@ -27,6 +27,23 @@ RESULTS_MAX: Final = 16
 CAUSE_CHARS: Final = 280  # of the command's last line; the runner keeps 400 bytes of a cause
 LINE_BYTES_MAX: Final = 64 << 10
 OUTPUT_WAIT_S: Final = 5  # after the command's exit, because a daemon that it started may keep the pipe open
+CAUSE_LINES: Final = 40  # the last ones, in which a missing program is looked for
+_CANNOT_RUN: Final = (126, 127)  # the exit codes of a shell
+
+
+class BuildFailedError(InputError):
+    """The build command has failed, and would also fail on another node."""
+
+
+def settle(work: Path, bytes_max: int = CACHE_BYTES_MAX) -> int:
+    """Make a build's result fit to be copied, and return its size. Raises BuildFailedError."""
+    size_bytes = make_movable(work.resolve())
+    if size_bytes > bytes_max:
+        raise BuildFailedError(
+            f"the build command left {size_bytes >> 20:,} MiB in the folder, and at most {bytes_max >> 20:,} MiB are kept: let "
+            "it delete what the replicas do not need"
+        )
+    return size_bytes
 
 
 class Builds:
@@ -35,6 +52,10 @@ class Builds:
     def __init__(self, root: Path, bytes_max: int = CACHE_BYTES_MAX) -> None:
         self._root = root
         self._bytes_max = bytes_max
+
+    def has(self, key: str) -> bool:
+        """Return whether the node has the result for `key`."""
+        return bool(last_use_s(self._root / key))
 
     def provide(self, key: str, work: Path, build: Callable[[], None]) -> None:
         """Fill the empty folder `work` with the result for `key`, by calling `build` if there is none. Raises InputError."""
@@ -47,12 +68,7 @@ class Builds:
                 (entry / COMPLETE).touch()
                 return
             build()
-            size_bytes = _make_movable(work.resolve())
-            if size_bytes > self._bytes_max:
-                raise InputError(
-                    f"the build command left {size_bytes >> 20:,} MiB in the folder, and at most {self._bytes_max >> 20:,} MiB "
-                    "are kept: let it delete what the replicas do not need"
-                )
+            size_bytes = settle(work, self._bytes_max)
             self._evict(self._bytes_max - size_bytes)
             shutil.rmtree(entry, ignore_errors=True)
             require_free_space(self._root, size_bytes)
@@ -74,7 +90,7 @@ def run_build(
     command: Sequence[str], variables: Mapping[str, str], log: Callable[[str], None], timeout_s: float = BUILD_S_MAX
 ) -> None:
     """Run a build command in the working directory, and log its output. Raises InputError. The runner ends what it leaves."""
-    last = deque(["it printed nothing"], maxlen=1)
+    last = deque(["it printed nothing"], maxlen=CAUSE_LINES)
     has_ended = threading.Event()
 
     def relay(output: IO[bytes]) -> None:
@@ -89,20 +105,25 @@ def run_build(
     try:
         process = subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
     except OSError as error:
-        raise InputError(f"the build command cannot run {command[0]!r}: {error.strerror}") from None
+        cause = f"the build command cannot run {command[0]!r}: {error.strerror}"
+        raise InputError(f"{cause} ({missing})" if (missing := missing_program(cause)) else cause) from None
     reader = threading.Thread(target=relay, args=(process.stdout,), daemon=True)
     reader.start()
     try:
         code = process.wait(timeout_s)
         failure = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+        is_of_node = code < 0 or code in _CANNOT_RUN
     except subprocess.TimeoutExpired:
         process.kill()
         code = process.wait()
-        failure = f"took longer than {timeout_s:g} s"
+        failure, is_of_node = f"took longer than {timeout_s:g} s", False
     reader.join(OUTPUT_WAIT_S)
     has_ended.set()
     if code:
-        raise InputError(f"the build command {failure}: {last[0]}")
+        missing = missing_program("\n".join(last))
+        is_missing = "install" in missing or (bool(missing) and code in _CANNOT_RUN)
+        cause = f"the build command {failure}: {missing if is_missing else last[-1]}"
+        raise InputError(cause) if is_of_node or is_missing else BuildFailedError(cause)
 
 
 def _size_bytes(entry: Path) -> int:
@@ -110,24 +131,6 @@ def _size_bytes(entry: Path) -> int:
         return int((entry / COMPLETE).read_text())
     except FileNotFoundError:
         return 0
-
-
-def _make_movable(work: Path) -> int:
-    """Make a folder's own links relative and its folders writable, remove its sockets and pipes, and return its size."""
-    size_bytes = 0
-    for parent, folders, files in os.walk(work):
-        for path in (Path(parent, name) for name in (*folders, *files)):
-            status = path.lstat()
-            size_bytes += status.st_size
-            if stat.S_ISLNK(status.st_mode):
-                if (target := path.readlink()).is_relative_to(work):
-                    path.unlink()
-                    path.symlink_to(os.path.relpath(target, parent))
-            elif stat.S_ISDIR(status.st_mode):
-                path.chmod(status.st_mode | stat.S_IRWXU)
-            elif not stat.S_ISREG(status.st_mode):
-                path.unlink()
-    return size_bytes
 
 
 def _copy(source: Path, target: Path) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import fcntl
 import os
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -33,15 +34,11 @@ def last_use_s(path: Path) -> float:
 
 def mark_complete(path: Path, text: str) -> None:
     """Make an entry durable and then mark it, so that a power cut cannot leave the mark beside empty files."""
+    import ctypes
+
     pending = path / f"{COMPLETE}.next"
     pending.write_text(text)
-    for _, _, names, folder in os.fwalk(path):
-        for name in names:
-            with suppress(OSError):  # a dangling link
-                descriptor = os.open(name, os.O_RDONLY, dir_fd=folder)
-                try:
-                    os.fsync(descriptor)
-                finally:
-                    os.close(descriptor)
-        os.fsync(folder)
+    with pending.open("rb") as file:  # One sync of the file system is much faster than one for each of many files.
+        if sys.platform != "linux" or ctypes.CDLL(None).syncfs(file.fileno()):
+            os.sync()
     pending.rename(path / COMPLETE)

@@ -1,4 +1,4 @@
-"""A node's cache of virtual environments: one for each lock, whatever the workload is called (ray#41827).
+"""A node's cache of virtual environments: one for each lock and application, whatever the workload is called (ray#41827).
 
 A virtual environment cannot be moved. So it is built in place under a file lock, and marked as complete last. Unless isolated,
 it is layered over the node's environment: its own packages come first, and `import loggos` finds the node's.
@@ -27,6 +27,7 @@ LOCK_CHARS: Final = 24  # of a lock's digest in the name of its environment, who
 SPARE_ENVIRONMENTS: Final = 2  # are kept although no revision needs them, for a `loggos run` that is repeated later
 RECENT_S: Final = 3_600  # an environment that was used this recently may belong to a revision that the caller has not seen
 OTHER_PYTHON: Final = "loggos-other-python"  # marks an environment that does not follow the node's interpreter
+WRAPPER: Final = "#!/bin/sh\nexec "  # begins each command that Loggos adds to an environment
 
 
 class Environments:
@@ -35,12 +36,19 @@ class Environments:
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    def path(self, lock: str) -> Path:
-        """Return where the environment for the lock with this digest is, for this installation of Loggos."""
-        return self._root / f"{lock[:LOCK_CHARS]}-{hashlib.sha256(os.fsencode(sys.prefix)).hexdigest()[:8]}"
+    def path(self, lock: str, application: str = "", pinned: str = "") -> Path:
+        """Return where the environment for the lock with this digest is, for this installation of Loggos.
 
-    def ensure(self, lock: str, build: Callable[[Path], None], name: str = "") -> None:
-        """Call `build` with the environment's path, unless it is complete for this Python or another process completes it.
+        Without an `application`, workloads share it. `pinned` names the stored files of which it must consist.
+        """
+        return self._root / f"{lock[:LOCK_CHARS]}-{_suffix(application)}{pinned and _suffix(pinned)}"
+
+    def paths_of(self, application: str) -> list[Path]:
+        """Return an application's own environments, and their locks."""
+        return list(self._root.glob(f"*-{_suffix(application)}*"))
+
+    def ensure(self, lock: str, build: Callable[[Path], None], name: str = "") -> Path:
+        """Return an environment's path. `build` gets it first, unless it is complete for this Python or another completes it.
 
         `name` is what the task's agent calls the environment. An agent of another release may differ from `path` in that.
         """
@@ -55,7 +63,7 @@ class Environments:
                 if not is_other:
                     _follow_interpreter(path)
                 mark.touch()
-                return
+                return path
             # The packages of another minor version stay, because running tasks may still import them.
             outdated = [path / "bin", packages_of(path)] if mark.exists() and not is_other else [path]
             mark.unlink(missing_ok=True)
@@ -66,6 +74,7 @@ class Environments:
             except BaseException:
                 _remove(outdated)
                 raise
+        return path
 
     def evict(self, needed: Collection[str]) -> None:
         """Remove the environments of all locks but the `needed` ones, except those that were used last or are being built."""
@@ -77,6 +86,10 @@ class Environments:
                     (path / COMPLETE).unlink(missing_ok=True)
                     shutil.rmtree(path, ignore_errors=True)
                     path.with_suffix(".lock").unlink()
+
+
+def _suffix(text: str) -> str:
+    return hashlib.sha256(os.fsencode(sys.prefix + text)).hexdigest()[: 12 if text else 8]
 
 
 def _remove(folders: Collection[Path]) -> None:

@@ -11,6 +11,7 @@ import sys
 import sysconfig
 import venv
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Final
@@ -19,16 +20,29 @@ from packaging.specifiers import SpecifierSet
 
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import LOCK_NAME, WHEELS_NAME, require_free_space
-from loggos.fleet.code.environments import OTHER_PYTHON, packages_of
+from loggos.fleet.code.downloads import using
+from loggos.fleet.code.environments import OTHER_PYTHON, WRAPPER, packages_of
 from loggos.fleet.code.lock import Index, Lock
 from loggos.fleet.code.tool import VARIABLE, ToolError, Uv, find_uv
+from loggos.fleet.runner.missing_programs import missing_program
 
 CAUSE_BYTES: Final = 380  # the runner keeps 400 bytes of the last line
 _NO_LOGGOS: Final = "No module named 'loggos': this environment has only its requirements, so add loggos to them"
 
 
-def build_environment(path: Path, folder: Path, environment: Mapping[str, str], log: Callable[[str], None]) -> None:
-    """Create an environment at `path` with the packages that the unpacked `folder` has locked. Raises InputError."""
+def build_environment(
+    path: Path,
+    folder: Path,
+    environment: Mapping[str, str],
+    log: Callable[[str], None],
+    *,
+    cache: Path | None = None,
+    restore: Callable[[], bool] = lambda: False,
+) -> None:
+    """Create an environment at `path` with the packages that the unpacked `folder` has locked. Raises InputError.
+
+    They are installed through the download `cache`, unless `restore` returns that it has put them there.
+    """
     require_free_space(path.parent, 0)
     lock = Lock.parse((folder / LOCK_NAME).read_text(encoding="utf-8"))
     is_vendored = (folder / WHEELS_NAME).is_dir()
@@ -42,16 +56,11 @@ def build_environment(path: Path, folder: Path, environment: Mapping[str, str], 
     else:
         uv.run(["venv", "--no-project", "--no-config", "--allow-existing", "--python", python, str(path)])
         (path / OTHER_PYTHON).touch()
-    log("Installing the requirements with uv")
-    for name in sorted(set(VARIABLE.findall(lock.text())) & variables.keys()):
-        if not name.startswith(("UV_", "PIP_")):
-            log(f"The tasks also see {name}. A secret named UV_INDEX_{name} would reach only the installer.")
-    try:
-        uv.install(lock, ["--python", str(path / "bin/python")])
-    except ToolError as error:
-        log(error.output)
-        cause = f"the requirements cannot be installed{'' if is_vendored else _hint(lock, error.output)}: {error}"
-        raise InputError(cause.encode()[:CAUSE_BYTES].decode(errors="ignore")) from None
+    if not restore():
+        with using(cache) if cache else nullcontext():
+            # With hard links, a task that changes its environment would change the cache.
+            cached = {"UV_NO_CACHE": "0", "UV_CACHE_DIR": str(cache), "UV_LINK_MODE": "copy"} if cache else {}
+            _install(path, lock, uv.with_variables(**cached), log, is_vendored)
     if lock.is_isolated or lock.python:  # `uv run` then uses this environment as it is.
         _add_command(path, "uv", "/usr/bin/env", f"UV_PROJECT_ENVIRONMENT={path}", "UV_NO_SYNC=1", find_uv())
     if python == sys.executable and not lock.is_isolated:
@@ -63,6 +72,19 @@ def build_environment(path: Path, folder: Path, environment: Mapping[str, str], 
             (packages / "loggos.py").write_text(f"raise ModuleNotFoundError({_NO_LOGGOS!r}, name='loggos')\n")
 
 
+def _install(path: Path, lock: Lock, uv: Uv, log: Callable[[str], None], is_vendored: bool) -> None:
+    log("Installing the requirements with uv")
+    for name in sorted(set(VARIABLE.findall(lock.text())) & uv.variables.keys()):
+        if not name.startswith(("UV_", "PIP_")):
+            log(f"The tasks also see {name}. A secret named UV_INDEX_{name} would reach only the installer.")
+    try:
+        uv.install(lock, ["--python", str(path / "bin/python")])
+    except ToolError as error:
+        log(error.output)
+        cause = f"the requirements cannot be installed{'' if is_vendored else _hint(lock, error.output)}: {error}"
+        raise InputError(cause.encode()[:CAUSE_BYTES].decode(errors="ignore")) from None
+
+
 def _hint(lock: Lock, output: str) -> str:
     if re.search("401 Unauthorized|403 Forbidden|Missing credentials", output):
         indexes = (index for pin in lock.pins for index in pin.indexes if index.url.rstrip("/") in output)
@@ -71,6 +93,8 @@ def _hint(lock: Lock, output: str) -> str:
         return " (check the secrets with the index's credentials)"
     if "Hash mismatch" in output:
         return " (a file is not the one that was locked)"
+    if "The build backend returned an error" in output and "install" in (missing := missing_program(output)):
+        return f" ({missing})"
     if "The build backend returned an error" in output:
         return " (a package has no wheel: install its build dependencies on the nodes, or set `python` to a version with one)"
     return " (if the nodes cannot reach the index, apply with --vendor)"
@@ -79,7 +103,7 @@ def _hint(lock: Lock, output: str) -> str:
 def _add_command(path: Path, name: str, *command: str) -> None:
     wrapper = path / "bin" / name
     if not wrapper.exists():
-        wrapper.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
+        wrapper.write_text(f'{WRAPPER}{shlex.join(command)} "$@"\n')
         wrapper.chmod(0o755)
 
 

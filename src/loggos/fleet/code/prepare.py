@@ -3,7 +3,7 @@
     python -m loggos.fleet.code.prepare ARCHIVE SHA256 [ENVIRONMENTS LOCK [NEEDED_LOCK ...]]
 
 It unpacks the archive there, so that no task can change the code of another, and makes sure that the lock's environment exists.
-With a build command, the directory gets that command's result.
+With a build command, the directory gets that command's result. An application takes both from the cluster (stored.py).
 Its last line of output on failure is the cause that `loggos fleet why` shows.
 """
 
@@ -14,7 +14,8 @@ import json
 import os
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import IO, Final
 
@@ -40,52 +41,83 @@ def prepare(archive: str, sha256: str, *environment: str) -> None:
                 sys.exit(ARCHIVE_DAMAGED)
             raise InputError(_DAMAGED)
         require_free_space(Path.cwd(), os.fstat(file.fileno()).st_size)
-        if environment:
-            _ensure_environment(file, request, Path(environment[0]), environment[1], environment[2:])
+        path = _ensure_environment(file, request, Path(environment[0]), environment[1], environment[2:]) if environment else None
         if request.build:
-            _provide_build(file, sha256, request)
+            _provide_build(file, sha256, request, path)
         else:
             _unpack_code(file)
+    if request.agent and request.assets:
+        from loggos.fleet.code.assets import carry_assets
+        from loggos.fleet.code.link import AgentLink
+
+        carry_assets(AgentLink(request, _log).open_revision, Path.cwd(), _log, **request.assets)
 
 
 def _unpack_code(archive: IO[bytes]) -> None:
     unpack(archive, Path.cwd(), lambda name: name.parts[:1] not in ((WHEELS_NAME,), (BUILT_NAME,)))
 
 
-def _ensure_environment(archive: IO[bytes], request: Request, root: Path, lock: str, needed: Sequence[str]) -> None:
+def _ensure_environment(archive: IO[bytes], request: Request, root: Path, lock: str, needed: Sequence[str]) -> Path:
     from loggos.fleet.code.environments import Environments
-    from loggos.fleet.code.installation import build_environment
+    from loggos.fleet.code.stored import Stored
 
     def build(path: Path) -> None:
+        from loggos.fleet.code.installation import build_environment
+
         with tempfile.TemporaryDirectory() as scratch:
             unpack(archive, Path(scratch), lambda _: True)
             with Path(scratch, LOCK_NAME).open("rb") as file:
                 if digest_of(file) != lock:  # Otherwise one workload could fill the environment of another's lock.
                     raise InputError("the locked requirements are not those that were submitted: apply the folder again")
-            build_environment(path, Path(scratch), {**os.environ, **request.installer, **credentials}, _log)
+            variables = {**os.environ, **request.installer, **credentials}
+            restore = lambda: bool(request.agent) and stored.restore_packages(path, lock)
+            build_environment(path, Path(scratch), variables, _log, cache=cache, restore=restore)
 
+    stored = Stored(request, _log)
+    cache = Path(request.downloads, "uv") if request.downloads else None
     credentials = {name: value for name, value in os.environ.items() if name.startswith("UV_INDEX_")}
     environments = Environments(root)
     environments.evict([lock, *needed])
-    environments.ensure(lock, build, Path(os.environ.get("VIRTUAL_ENV", "")).name)
+    path = environments.ensure(lock, build, Path(os.environ.get("VIRTUAL_ENV", "")).name)
+    if request.agent:
+        stored.store_packages(path, lock)
+    return path
 
 
-def _provide_build(archive: IO[bytes], sha256: str, request: Request) -> None:
-    from loggos.fleet.code.builds import Builds, run_build
+def _provide_build(archive: IO[bytes], sha256: str, request: Request, environment: Path | None) -> None:
+    from loggos.fleet.code.builds import Builds, run_build, settle
+    from loggos.fleet.code.downloads import cache_variables, using
+    from loggos.fleet.code.stored import Stored
 
+    work = Path.cwd()
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("UV_INDEX_", REQUEST_VARIABLE))}
     variables["PYTHONPATH"] = request.python_path
+    builds, key = Builds(Path(request.builds)), _key_on_node(sha256, request, variables)
 
     def build() -> None:
         _unpack_code(archive)
-        run_build(request.build, variables, _log)
+        with using(Path(request.downloads, "build")) if request.downloads else nullcontext() as cache:
+            run_build(request.build, {**request.registries, **(cache_variables(cache, work) if cache else {}), **variables}, _log)
 
+    def build_for_cluster() -> None:
+        if builds.has(key) and not request.rebuild:  # from before an upgrade, and the index may be unreachable
+            builds.provide(key, work, build)
+        else:
+            build()
+        settle(work)
+
+    if request.agent:
+        Stored(request, _log).provide_build(archive, sha256, environment, build_for_cluster)
+    else:
+        builds.provide(key, work, build)
+
+
+def _key_on_node(sha256: str, request: Request, variables: Mapping[str, str]) -> str:
     own = (*_OWN_VARIABLES, *KEY_VARIABLES, *CA_VARIABLES)
     secrets = variables.get("LOGGOS_SECRETS") or "\0"  # differs between tasks, and a database's URL contains it
     values = {name: value.replace(secrets, "") for name, value in variables.items()}
     shared = sorted(item for item in values.items() if item[0] not in own and not item[0].startswith("LOGGOS_"))
-    inputs = json.dumps([sha256, request.build, request.inputs, shared, sys.version_info[:2]])
-    Builds(Path(request.builds)).provide(hashlib.sha256(inputs.encode()).hexdigest(), Path.cwd(), build)
+    return hashlib.sha256(json.dumps([sha256, request.build, request.inputs, shared, sys.version_info[:2]]).encode()).hexdigest()
 
 
 def _log(line: str) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 REQUEST_VARIABLE: Final = "LOGGOS_PREPARE"  # a JSON object; an agent of 0.7.0 sets none
 CODE_VARIABLE: Final = "LOGGOS_CODE"  # the task's copy of the folder, from which its own packages are imported
+CACHES: Final = "applications"  # the folder in a node's cache that has their download caches
 BUILD: Final = "build"  # the kind of artifact that is the folder after the build command
 ENVIRONMENT: Final = "environment"  # the kind that is the installed packages of a lock
 
@@ -15,6 +16,7 @@ class Request(NamedTuple):
     """The settings for one task's preparation."""
 
     installer: Mapping[str, str] = {}  # the node's variables for uv, which no command of the workload gets
+    registries: Mapping[str, str] = {}  # the node's variables for npm and Go, which only the build command gets
     python_path: str = ""  # the task's $PYTHONPATH; `prepare` itself runs with the node's
     build: Sequence[str] = ()
     builds: str = ""  # the folder of the node's own builds
@@ -27,4 +29,4 @@ class Request(NamedTuple):
     variables: Mapping[str, str] = {}  # on which a build may depend, each with a text that changes with its value
     build_variables: Sequence[str] | None = None
     rebuild: int = 0
-    earlier: Sequence[int] = ()  # the workload's revisions whose assets the task also serves
+    assets: Mapping[str, Any] = {}  # the options of `carry_assets`

@@ -51,7 +51,7 @@ class ArtifactHandlers(FleetTables):
         slot = (command.kind, command.platform)
         key = key_of(spec, command.kind, command.inputs, command.platform)
         bound = artifacts_of(self, [revision])
-        is_second_build = command.kind == BUILD and any((row.kind, row.platform) == slot and row.inputs != key[2] for row in bound)
+        is_second_build = command.kind == BUILD and any((row.kind, row.platform) == slot and row.key != key for row in bound)
         if is_second_build or len(bound) > ROWS_MAX:
             raise CommandRejectedError(f"revision {revision.number} of {spec.name} already has another {command.kind}")
         trim_artifacts(self)
@@ -71,7 +71,8 @@ class ArtifactHandlers(FleetTables):
     def _publish_artifact(self, command: PublishArtifact, index: Index, stamps: Stamps) -> int:
         task = self._require_preparing(command, stamps)
         row = self.artifacts.get(key_of(self.spec_of(task), command.kind, command.inputs, command.platform))
-        if row is None or not (command.failure or _DIGEST.fullmatch(command.sha256)):
+        is_bound = row is not None and binding_of(self.revisions[task.workload, task.revision]) in row.bindings
+        if row is None or not is_bound or not (command.failure or _DIGEST.fullmatch(command.sha256)):
             raise CommandRejectedError(f"task {task.id} has claimed no such {command.kind}, or names no file")
         if row.sha256:
             return 0

@@ -1,7 +1,7 @@
 """Decides who may run an uploaded archive, which amounts to reading it. Its digest is no secret, since viewers see it.
 
-A user may run the archives of the workloads that the user may submit, and one that the user has recently uploaded in full. A
-receipt in Loggos files records the upload, because the apply may reach another agent.
+A user may run the archives and artifacts of the workloads that the user may deploy, and an archive that the user has recently
+uploaded in full. A receipt in Loggos files records the upload, because the apply may reach another agent.
 """
 
 from __future__ import annotations
@@ -9,9 +9,12 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from loggos.base.errors import LoggosError
 from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.calls import FleetRight, FleetRoute, Routes, allows
+from loggos.fleet.code.artifacts import kept_bindings, with_last_rebuild
 from loggos.node.api import ApiError, Call
 
 if TYPE_CHECKING:
@@ -23,7 +26,8 @@ if TYPE_CHECKING:
 
 
 def _archives_of(spec: WorkloadSpec) -> list[str]:
-    return ([spec.code.archive] if spec.code else []) + ([spec.image.sha256] if spec.image else [])
+    of_code = [spec.code.archive, *(pin.sha256 for pin in spec.code.pinned)] if spec.code else []
+    return of_code + ([spec.image.sha256] if spec.image else [])
 
 
 class ArchiveRights:
@@ -47,8 +51,10 @@ class ArchiveRights:
     def _needs_no_receipt(self, principal: Principal, sha256: str) -> bool:
         if principal.is_unrestricted:
             return True
-        names = {each.workload for each in self._context.machine.revisions if sha256 in _archives_of(each.spec)}
-        return any(allows(principal, FleetRight.SUBMIT, name) for name in names)
+        machine = self._context.machine
+        names = {each.workload for each in machine.revisions if sha256 in _archives_of(each.spec)}
+        names.update(name for row in machine.artifacts if row.sha256 == sha256 for name, _, _ in kept_bindings(machine, row))
+        return any(allows(principal, FleetRight.DEPLOY, name) for name in names)
 
     def guarded(self, routes: Routes) -> Routes:
         """Return the routes, with the check before the only one that stores a client's specifications."""
@@ -67,4 +73,5 @@ class ArchiveRights:
                 self._context.access.record_denial(call.principal, "submit archive", sha256[:64], call.client)
                 what = f"user {call.principal.name} has not uploaded the code or image of {spec.name}"
                 raise ApiError(f"{what}: apply it again from its folder", 403)
-        return await route.handler(call, arguments)
+        specs = tuple(with_last_rebuild(self._context.machine, spec) for spec in arguments.specs)
+        return await route.handler(call, replace(arguments, specs=specs))

@@ -2,32 +2,64 @@
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
 import json
 import os
 import sys
 import sysconfig
 from collections.abc import Mapping
 from dataclasses import replace
+from glob import glob
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from loggos.fleet.code.request import CODE_VARIABLE, REQUEST_VARIABLE, Request
+from loggos.fleet.agent.serving_revisions import asset_options
+from loggos.fleet.applications import INSTALLER_PREFIX, ReleaseState, prefix_of
+from loggos.fleet.code.request import CACHES, CODE_VARIABLE, ENVIRONMENT, REQUEST_VARIABLE, Request
+from loggos.fleet.code.toolchains import registry_settings
 from loggos.fleet.managed.registry import MANAGED, managed_of
 from loggos.fleet.runner.containers import SYSTEM_PATH
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.uses import expand
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.table_rows import Task
+    from loggos.fleet.tables import FleetTables
     from loggos.fleet.workloads import WorkloadSpec
+    from loggos.operations.workloads.artifact_exchange import ArtifactExchange
     from loggos.operations.workloads.code_store import CodeStore
+
+
+def variable_versions(spec: WorkloadSpec, commit: str) -> dict[str, str]:
+    """Return the variables that users have set for a workload, each with a text that changes with it and reveals no secret."""
+    values = dict(spec.environment) | ({"LOGGOS_COMMIT": commit} if commit else {})
+    for secret in spec.secrets:
+        values[secret.variable or secret.name.removeprefix(prefix_of(spec.application))] = f"{secret.name} {secret.version}"
+    names = (name for name in values if not name.startswith(INSTALLER_PREFIX))
+    return {name: hashlib.sha256(expand(values[name], values).encode()).hexdigest()[:32] for name in names}
+
+
+def _is_awaited(tables: FleetTables, task: Task, application: str) -> bool:
+    unfinished = (each for each in tables.releases_of(application) if each.state <= ReleaseState.ROLLING and not each.restores)
+    return any((task.workload, task.revision) in each.members for each in unfinished)
 
 
 class CodeStep:
     """Downloads a task's archive, and leaves the rest to fleet/code/prepare.py, which runs as the task's user."""
 
-    def __init__(self, context: Agent, store: CodeStore, variables: Mapping[str, str] = os.environ) -> None:
+    def __init__(
+        self,
+        context: Agent,
+        store: CodeStore,
+        variables: Mapping[str, str] = os.environ,
+        exchange: ArtifactExchange | None = None,
+    ) -> None:
+        self._agent = context
+        self._exchange = exchange
         self._machine = context.machine
         self._store = store
         self._variables = variables  # the node's, of which the installer gets some and the task none
@@ -42,12 +74,17 @@ class CodeStep:
             return launch
         archive = await self._store.fetch(code.archive)
         request = Request(
+            registries=registry_settings(self._variables) if spec.build else {},
+            downloads=str(self._layout.cache / CACHES / spec.application) if spec.application and spec.code else "",
             installer=self._installer_variables() if code.lock else {},
             python_path=launch.environment.get("PYTHONPATH", ""),
             build=spec.build,
             builds=str(self._environments.with_name("builds")),
             inputs=repr((spec.application, spec.secrets, spec.roles)),
         )
+        is_database = managed.has_environment and not (spec.session and spec.session.is_drill) and self._store.has_files()
+        if self._exchange and self._agent.log.level >= RELEASES_LEVEL and (is_database or request.downloads):
+            request = self._with_artifacts(request, task, spec, launch, self._exchange)
         variables = {"PYTHONPATH": self._variables.get("PYTHONPATH", ""), REQUEST_VARIABLE: json.dumps(request._asdict())}
         if managed.has_environment:  # Its programs start often, and its user may be unable to cache bytecode.
             variables["UV_COMPILE_BYTECODE"] = "1"
@@ -58,6 +95,20 @@ class CodeStep:
             prepare_environment={**launch.prepare_environment, **variables},
         )
         return self._with_environment(launch, spec, code.lock) if code.lock else launch
+
+    def _with_artifacts(
+        self, request: Request, task: Task, spec: WorkloadSpec, launch: Launch, exchange: ArtifactExchange
+    ) -> Request:
+        return request._replace(
+            agent=exchange.address,
+            agent_user=os.geteuid(),
+            ticket=exchange.ticket(task),
+            must_store=_is_awaited(self._machine, task, spec.application),
+            variables=variable_versions(spec, launch.environment.get("LOGGOS_COMMIT", "")) if spec.build else {},
+            build_variables=spec.build_variables,
+            rebuild=spec.code.rebuild if spec.code else 0,
+            assets=asset_options(self._machine, task, self._agent.env.clock.wall_ms()),
+        )
 
     def _installer_variables(self) -> dict[str, str]:
         from loggos.fleet.code.installer import index_settings
@@ -71,7 +122,13 @@ class CodeStep:
         for managed in MANAGED:
             if managed.has_environment and any(managed.describes(revision.spec) for revision in self._machine.revisions):
                 needed.update(managed.environment_part().LOCK_PREFIXES)
-        environment = Environments(self._environments).path(lock)
+        environments = Environments(self._environments)
+        environment = environments.path(lock)
+        pinned = "".join(pin.sha256 for pin in (spec.code.pinned if spec.code else ()) if pin.kind == ENVIRONMENT)
+        # An account has a cache of its own. What was installed before an upgrade stays in use, because it needs no index.
+        is_shared = not os.access(self._layout.cache, os.W_OK) or os.path.exists(environment)
+        if spec.application and spec.code and (pinned or not is_shared):
+            environment = environments.path(lock, spec.application, pinned)
         folders = launch.environment.get("PATH", os.defpath).split(os.pathsep)
         if spec.application:  # Otherwise a program that its requirements lack would be the node's, with the node's packages.
             own = {os.path.dirname(sys.executable), sysconfig.get_path("scripts")} - set(SYSTEM_PATH.split(os.pathsep))
@@ -83,3 +140,23 @@ class CodeStep:
             prepare=(*launch.prepare, str(self._environments), lock, *sorted(needed)),
             environment={**launch.environment, "PATH": path, "VIRTUAL_ENV": str(environment), CODE_VARIABLE: str(work)},
         )
+
+
+async def keep_removing_caches(agent: Agent) -> None:
+    """Remove the caches of applications that are gone. If tasks have accounts, the agent sees none, and they go with those."""
+    node_cache = Layout(Path(agent.section.directory)).cache
+    applications = agent.machine.applications
+    kept: set[str] = set()
+    has_changed = asyncio.Event()
+    agent.on_change.append(lambda: has_changed.set() if kept != applications.keys() else None)
+    while not await agent.catch_up():
+        pass
+    while True:
+        has_changed.clear()
+        kept = set(applications.keys())
+        for name in glob("*", root_dir=node_cache / CACHES):
+            if name not in applications:
+                from loggos.fleet.code.downloads import remove_cache
+
+                await agent.env.loop.run_in_executor(None, remove_cache, node_cache, name)
+        await has_changed.wait()

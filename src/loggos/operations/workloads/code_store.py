@@ -1,4 +1,4 @@
-"""An agent's access to uploaded folders and images: in Loggos files, and in the node's cache of downloads.
+"""An agent's access to uploaded folders, images and artifacts: in Loggos files, and in the node's cache of downloads.
 
 Both hold an archive under its SHA-256 digest, for as long as a kept revision names it. A task's revision is always kept. The
 agent acts as the node, so users need no right on files, and on a secured cluster cannot read each other's archives.
@@ -16,6 +16,7 @@ import io
 import logging
 import os
 import re
+import stat
 import tempfile
 import time
 from collections.abc import Callable, Collection
@@ -30,6 +31,7 @@ from loggos.base.polling import seconds_until_multiple
 from loggos.base.users import process_user
 from loggos.files.context import WEBHDFS
 from loggos.fleet.agent.launch import LaunchError
+from loggos.fleet.code.artifacts import needed_artifacts
 from loggos.fleet.commands import AGENT
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.volumes.copies import COPIES_FOLDER, needed_copies
@@ -45,11 +47,20 @@ T = TypeVar("T")
 FOLDER: Final = "/fleet/code"
 SWEEP_S: Final = 3_600  # how often unused archives are looked for, and how long each of the two steps of their removal waits
 TRANSFERS_MAX: Final = 4  # at a time, each in a thread
+ARTIFACT_BYTES_MAX: Final = 16 << 30
 _RETIRED: Final = ".retired"
 _RECEIPT: Final = ".receipt"
 _ARCHIVE: Final = re.compile(r"([0-9a-f]{64})\.tar(\.retired)?")
 
 logger = logging.getLogger("loggos.fleet")
+
+
+class MissingArchiveError(LaunchError):
+    """Loggos files does not have the archive at `path`."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(f"{path} is missing from Loggos files: apply the fleet file again")
+        self.path = path
 
 
 def archive_path(sha256: str) -> str:
@@ -72,6 +83,11 @@ class StoredArchives:
         self._writer = writer
         self._is_private = is_private
 
+    @property
+    def files(self) -> WebHdfs:
+        """Loggos files, with the node's rights."""
+        return self._writer
+
     def has(self, sha256: str, size_bytes: int) -> bool:
         """Return whether an archive is stored."""
         status = self._reader.look(archive_path(sha256))
@@ -86,6 +102,28 @@ class StoredArchives:
         if self.has(sha256, size_bytes):  # another user's, which a node may be downloading
             return
         self._write(archive_path(sha256), file, size_bytes)
+
+    def add(self, source: IO[bytes], downloads: Path) -> str:
+        """Store a task's file as an archive, and return its digest. It is copied first, since the task could still change it."""
+        from loggos.fleet.code.archive import require_free_space
+
+        status = os.fstat(source.fileno())
+        if not stat.S_ISREG(status.st_mode) or status.st_size > ARTIFACT_BYTES_MAX:
+            raise InputError(f"it is larger than {ARTIFACT_BYTES_MAX >> 30} GiB")
+        require_free_space(downloads, status.st_size)
+        digest = hashlib.sha256()
+        with tempfile.NamedTemporaryFile(dir=downloads, suffix=".part") as file:
+            for offset in range(0, status.st_size, 1 << 20):
+                digest.update(chunk := os.pread(source.fileno(), 1 << 20, offset))
+                file.write(chunk)
+            sha256, size_bytes = digest.hexdigest(), file.tell()
+            file.seek(0)
+            if not self.has(sha256, size_bytes):
+                self._write(archive_path(sha256), file, size_bytes)
+            os.fchmod(file.fileno(), 0o644)
+            with suppress(FileExistsError):  # It needs no sync, because each task checks the digest.
+                os.link(file.name, downloads / f"{sha256}.tar")
+        return sha256
 
     def _write(self, path: str, file: IO[bytes], size_bytes: int) -> None:
         from loggos.client.files.atomic_write import AtomicUpload, body_of
@@ -212,9 +250,10 @@ class StoredArchives:
 
 
 def needed_archives(tables: FleetTables) -> set[str]:
-    """Return the digests of the code and images of all revisions, which include those of kept and pending releases (F12)."""
+    """Return the digests of the code, images and artifacts of all revisions, also of kept and pending releases (F12)."""
     specs = [revision.spec for revision in tables.revisions]
-    return {spec.code.archive for spec in specs if spec.code} | {spec.image.sha256 for spec in specs if spec.image}
+    uploads = {spec.code.archive for spec in specs if spec.code} | {spec.image.sha256 for spec in specs if spec.image}
+    return uploads | needed_artifacts(tables)
 
 
 def sweep_downloads(folder: Path, needed: Collection[str], now_s: float) -> None:
@@ -235,9 +274,20 @@ class CodeStore:
         self._fetching: dict[str, asyncio.Future[None]] = {}
         agent.env.spawner.spawn(self._keep_sweeping(), "fleet code sweeper")
 
-    async def fetch(self, sha256: str) -> Path:
+    async def add(self, file: IO[bytes]) -> str:
+        """Store an artifact, and return its digest. Raises InputError, or else LoggosError if a later attempt may succeed."""
+        try:
+            return await self.in_thread(lambda archives: archives.add(file, self._downloads))
+        except InputError:
+            raise
+        except (OSError, LoggosError) as error:
+            raise LoggosError(f"{FOLDER} of Loggos files cannot be written: {error}") from None
+
+    async def fetch(self, sha256: str, *, is_damaged: bool = False) -> Path:
         """Return the path of an archive on this node, after downloading it once for all callers. Raises LaunchError."""
         target = self._downloads / f"{sha256}.tar"
+        if is_damaged:
+            target.unlink(missing_ok=True)
         if target.exists():
             return target
         if not self._downloads.is_dir():
@@ -253,7 +303,7 @@ class CodeStore:
             raise LaunchError(str(error)) from None
         except (OSError, LoggosError) as error:
             if isinstance(error, OSError) and error.errno == errno.ENOENT:
-                raise LaunchError(f"{archive_path(sha256)} is missing from Loggos files: apply the fleet file again") from None
+                raise MissingArchiveError(archive_path(sha256)) from None
             raise LaunchError(f"{archive_path(sha256)} cannot be downloaded: {error}", is_passing=True) from None
         return target
 
@@ -281,7 +331,7 @@ class CodeStore:
         superuser = self._agent.config.services.get("files", {}).get("superuser") or process_user()
         return StoredArchives(WebHdfs(nodes, ""), WebHdfs(nodes, superuser), is_private=False)
 
-    def _has_files(self) -> bool:
+    def has_files(self) -> bool:
         """Return whether any node that has an agent serves Loggos files. Only those are asked for archives."""
         registrations = list(self._agent.members.registrations)
         agents = {each.node for each in registrations if each.kind == AGENT}
@@ -296,7 +346,7 @@ class CodeStore:
             needed = needed_archives(agent.machine)
             try:
                 await agent.env.loop.run_in_executor(self._threads, sweep_downloads, self._downloads, needed, time.time())
-                if agent.is_scheduler and self._has_files():
+                if agent.is_scheduler and self.has_files():
                     await self.in_thread(partial(StoredArchives.sweep, needed=needed, now_ms=agent.env.clock.wall_ms()))
                     if await agent.catch_up():
                         sweep = partial(StoredArchives.sweep_copies, needed=needed_copies(agent.machine))

@@ -1,0 +1,61 @@
+"""Decides what an artifact depends on: the platform, and for a build those variables that it can be expected to read."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import platform
+import re
+import sys
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import IO, Final
+
+from loggos.fleet.code.environments import OTHER_PYTHON, packages_of
+from loggos.fleet.code.request import Request
+
+CHUNK_BYTES: Final = 4 << 20
+OVERLAP_BYTES: Final = 1 << 10  # more than a name has
+# What bundlers, package managers and compilers read, although no file of the project names it.
+_OF_TOOLS: Final = re.compile(
+    r"(?i)(VITE|NEXT|NUXT|REACT_APP|VUE_APP|NG|GATSBY|EXPO|PUBLIC|ASTRO|BABEL|NODE|NPM|YARN|PNPM|BUN|CGO|HUGO|DJANGO|FLASK|RAILS"
+    r"|CARGO|PIP|UV)_\w+|(GO|PYTHON|RUST)[A-Z0-9]+|CI|CC|CXX|(C|CPP|CXX|LD)FLAGS|GENERATE_SOURCEMAP|PATH|LANG|LC_ALL|TZ"
+)
+
+
+def platform_name(environment: Path | None) -> str:
+    """Return the platform of a task with this environment, such as "linux-x86_64-glibc2.36-python3.11"."""
+    is_other = environment is not None and (environment / OTHER_PYTHON).exists()
+    packages = next(environment.glob("lib/*/site-packages")) if environment and is_other else packages_of(Path("/"))
+    return "-".join(filter(None, (sys.platform, platform.machine(), "".join(platform.libc_ver()), packages.parent.name)))
+
+
+def build_inputs(archive: IO[bytes], sha256: str, request: Request) -> tuple[str, list[str]]:
+    """Return the digest of all that a build depends on, and the names of the variables among that."""
+    if request.build_variables is not None:
+        values = {name: request.variables.get(name) or os.environ.get(name) for name in request.build_variables}
+    else:
+        values = {name: request.variables[name] for name in _read_variables(archive, request.build, request.variables)}
+    values = {name: value for name, value in values.items() if value is not None}
+    inputs = json.dumps([sha256, request.build, request.rebuild, values], sort_keys=True)
+    return hashlib.sha256(inputs.encode()).hexdigest(), sorted(values)
+
+
+def _read_variables(archive: IO[bytes], command: Iterable[str], variables: Mapping[str, str]) -> set[str]:
+    names = set(filter(_OF_TOOLS.fullmatch, variables)) | _mentioned(os.fsencode(" ".join(command)), variables)
+    archive.seek(0)
+    text = b""
+    for chunk in iter(partial(archive.read, CHUNK_BYTES), b""):
+        text = text[-OVERLAP_BYTES:] + chunk
+        names |= _mentioned(text, variables.keys() - names)
+    return names
+
+
+def _mentioned(text: bytes, names: Collection[str]) -> set[str]:
+    """Return the names that are words of a text. Letter case is ignored, because settings classes often ignore it."""
+    text = text.lower()
+    words = {name: re.escape(os.fsencode(name).lower()) for name in names}
+    # A pattern that begins with the word itself is searched much faster than one that begins with a boundary.
+    return {name for name, word in words.items() if re.search(rb"%b(?<!\w%b)(?!\w)" % (word, word), text)}

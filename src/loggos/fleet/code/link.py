@@ -1,0 +1,131 @@
+"""How `prepare` gets artifacts from its node's agent, and hands over those that it makes.
+
+The two may be users that share no folder, so open files pass over a Unix socket. Each call is one connection with a line of JSON
+in each direction. The agent remembers nothing between calls, so it may restart during a build.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import struct
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
+
+from loggos.base.errors import InputError
+from loggos.fleet.code.archive import digest_of
+from loggos.fleet.code.request import Request
+
+if TYPE_CHECKING:
+    from tarfile import TarInfo
+
+PATIENCE_S: Final = 300.0  # for the agent, a quorum and Loggos files, if the task cannot start without them
+SHORT_PATIENCE_S: Final = 10.0  # if it can
+RETRY_S: Final = 0.5
+REPLY_BYTES_MAX: Final = 1 << 16
+
+
+class UnavailableError(InputError):
+    """The cluster cannot give or take an artifact."""
+
+
+class Found(NamedTuple):
+    """The stored artifact, with its file if that was asked for. Without a digest, the task must make it."""
+
+    sha256: str = ""
+    file: IO[bytes] | None = None
+    note: str = ""  # for the task's log
+
+
+class AgentLink:
+    """The calls of one task. A `slot` is an artifact's kind, platform, inputs and variables. All raise InputError."""
+
+    def __init__(self, request: Request, log: Callable[[str], None]) -> None:
+        self._request = request
+        self._log = log
+
+    def find(self, slot: dict[str, Any], patience_s: float, *, wants_file: bool = True) -> Found | None:
+        """Return an artifact or the claim, after waiting for any other task that has it. None asks for the slot's inputs."""
+        damaged = ""
+        while True:
+            reply, file = self._call({"action": "find", **slot, "wants_file": wants_file, "damaged": damaged}, patience_s)
+            if reply.get("needs_inputs"):
+                return None
+            if file is None or digest_of(file) == reply["sha256"]:  # F11
+                return Found(reply.get("sha256", ""), file, reply.get("note", ""))
+            file.close()
+            if damaged:
+                raise UnavailableError(f"the node's copy of the stored {slot['kind']} was changed twice: check the node's disk")
+            damaged = reply["sha256"]
+
+    def publish(self, slot: dict[str, Any], folder: Path, patience_s: float, is_wanted: Callable[[str], bool] = bool) -> bool:
+        """Store a folder as an artifact. Return False if another task's was first."""
+        from loggos.fleet.code.trees import pack_tree
+
+        with tempfile.TemporaryFile() as file:
+            pack_tree(folder, file, is_wanted)
+            reply, _ = self._call({"action": "publish", **slot}, patience_s, file)
+        if reply["is_own"]:
+            self._log(f"Stored the {slot['kind']} {reply['sha256'][:12]} for {slot['platform']}")
+        return bool(reply["is_own"])
+
+    def fail(self, slot: dict[str, Any], failure: str) -> None:
+        """Keep other tasks from repeating a build."""
+        self._call({"action": "fail", **slot, "failure": failure}, SHORT_PATIENCE_S)
+
+    @contextmanager
+    def open_revision(self, number: int) -> Iterator[Iterator[tuple[TarInfo, IO[bytes]]]]:
+        """Give the files of another revision of the task's workload: those of its build if one is stored, or its code."""
+        from loggos.fleet.code.trees import regular_files
+
+        reply, file = self._call({"action": "revision", "revision": number}, SHORT_PATIENCE_S)
+        assert file is not None, reply
+        with file, closing(regular_files(file)) as members:
+            if digest_of(file) != reply["sha256"]:
+                raise UnavailableError(f"the node's copy of revision {number} was changed")
+            yield members
+
+    def _call(self, call: dict[str, Any], patience_s: float, file: IO[bytes] | None = None) -> tuple[Any, IO[bytes] | None]:
+        """Repeat a call while the reply is `wait`, which lasts as long as another task works, or `retry`."""
+        deadline_s = time.monotonic() + patience_s
+        said = ""
+        while True:
+            try:
+                reply, received = self._exchange({**call, "said": said}, file)
+            except OSError as error:
+                reply, received = {"retry": f"the node's agent does not answer ({error.strerror or error})"}, None
+            if "error" in reply:
+                raise UnavailableError(reply["error"])
+            if not (obstacle := reply.get("wait") or reply.get("retry")):
+                return reply, received
+            if obstacle != said:
+                self._log(f"Waiting, because {obstacle}")
+            said = obstacle
+            if "wait" in reply:
+                deadline_s = time.monotonic() + patience_s
+            elif time.monotonic() > deadline_s:
+                raise UnavailableError(obstacle)
+            else:
+                time.sleep(RETRY_S)
+
+    def _exchange(self, call: dict[str, Any], file: IO[bytes] | None) -> tuple[Any, IO[bytes] | None]:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(self._request.agent)
+            if sys.platform == "linux":  # Any user can take an abstract address while the agent is away.
+                _, user, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+                if user != self._request.agent_user:
+                    raise OSError("another user has its socket")
+            line = json.dumps({**call, "ticket": self._request.ticket}).encode() + b"\n"
+            sent = socket.send_fds(connection, [line], [file.fileno()]) if file else 0
+            if sent < len(line):
+                connection.sendall(line[sent:])
+            data, descriptors, _, _ = socket.recv_fds(connection, REPLY_BYTES_MAX, 1)
+        if not data.endswith(b"\n"):
+            raise OSError("it closed the connection")
+        return json.loads(data), os.fdopen(descriptors[0], "rb") if descriptors else None
