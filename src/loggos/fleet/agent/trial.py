@@ -169,7 +169,7 @@ class Trial:
             has_doubts = self._health.is_failing or self._page_failures_s or is_doubtful(self._tally.new, self._tally.old)
             if is_final or (left_s <= 0 and not has_doubts):
                 return ""
-            await asyncio.sleep(ROUND_S)
+            await asyncio.sleep(left_s if 0 < left_s < ROUND_S else ROUND_S)
 
     def _memory_failure(self) -> str:
         """A server replaces a worker that was killed, so the replica itself does not restart."""
