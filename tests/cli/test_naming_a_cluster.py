@@ -89,6 +89,7 @@ NAME_THE_CLUSTER = lines("""
     job stream -input loggos:///i -output loggos:///o -mapper cat; job ls; job prune
     job retry j; job replay j m0; job show j; job counters j; job kill j; job rm j; job status j; job cancel j
     hadoop streaming -input i -output o -mapper cat; hadoop jar streaming.jar -input i -output o -mapper cat
+    fleet maintenance a on
     fleet apply; fleet scale s 1; fleet revert s; fleet restart s; fleet start s; fleet stop s; fleet exec s; fleet releases a
     fleet show s; fleet logs s; fleet history cpu; secret set s --file file; secret import file --app a; secret rm s
     db show d; db psql d; db dump d; db import d -; db tunnel d

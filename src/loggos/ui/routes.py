@@ -80,6 +80,9 @@ PAGES: Final[dict[str, Page]] = {
 ACTIONS: Final[dict[str, type[Action]]] = {
     "revert-application": application_actions.RevertApplication,
     "restart-application": application_actions.RestartApplication,
+    "start-application": application_actions.StartApplication,
+    "begin-maintenance": application_actions.BeginMaintenance,
+    "end-maintenance": application_actions.EndMaintenance,
     "stop-application": application_actions.StopApplication,
     "remove-application": application_actions.RemoveApplication,
     "destroy-application": application_actions.DestroyApplication,
@@ -88,6 +91,7 @@ ACTIONS: Final[dict[str, type[Action]]] = {
     "revert": fleet_actions.Revert,
     "restart": fleet_actions.Restart,
     "stop": fleet_actions.Stop,
+    "resume": fleet_actions.Resume,
     "start-run": fleet_actions.StartRun,
     "create-topic": stream_actions.CreateTopic,
     "add-partitions": stream_actions.AddPartitions,

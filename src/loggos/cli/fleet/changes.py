@@ -321,7 +321,8 @@ def stop(
 ) -> None:
     """Stop applications, services, tasks and schedules.
 
-    Replicas finish their requests first. `loggos fleet apply` starts them again. --remove deletes an application's secrets too.
+    Replicas finish their requests first. `loggos fleet start` starts an application or one of its workloads again, and
+    `loggos fleet apply` any other workload. --remove deletes an application's secrets too.
     Volumes stay until `loggos volume rm` or `loggos fleet destroy` deletes them. On a terminal, --remove asks first.
 
     Example: loggos fleet stop api worker

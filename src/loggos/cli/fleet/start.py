@@ -60,9 +60,8 @@ def _start_application(api: FleetClient, application: ApplicationView, options: 
     name = application.name
     release = api.call_through_election("app.start", application=name)
     if not options.as_json:
-        print(text.wrapped(f"{name}: release {release['number']} is the {release['reason']}" if release else f"{name} is running"))
-        for line in chosen_lines(application.workloads):
-            print(line)
+        what = f"release {release['number']} is the {release['reason']}" if release else "not stopped, so nothing is started"
+        print(text.wrapped(f"{name}: {what}", "", "  "), *chosen_lines(application.workloads), sep="\n")
     if release:
         databases = _started_databases(api, application, release["revisions"])
         finish_release(api, Submission(databases, application=name, release=release["number"]), options)

@@ -155,4 +155,5 @@ def _warning(machine: FleetStateMachine, release: AppRelease) -> str:
     if not numbers:
         return ""
     which = f"release{'s' * (len(numbers) > 1)} {', '.join(numbers)}"
-    return f"A {'start' if release.starts else 'revert'} undoes no migration: whatever the release command did for {which} stays in effect."
+    step = "start" if release.starts else "revert"
+    return f"A {step} undoes no migration: whatever the release command did for {which} stays in effect."

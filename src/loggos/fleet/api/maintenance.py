@@ -48,8 +48,10 @@ class MaintenanceCheck:
         """Wait up to CONFIRM_S until all proxies do what `view` says, and return it with the evidence."""
         clock = self._context.env.clock
         deadline_s = clock.monotonic() + CONFIRM_S
-        while (checked := await self._check(application, view)).unconfirmed and clock.monotonic() < deadline_s:
+        checked = await self._check(application, view)
+        while checked.unconfirmed and clock.monotonic() < deadline_s:
             await asyncio.sleep(RETRY_S)
+            checked = await self._check(application, view)
         return checked
 
     def _proxies(self) -> list[Task]:

@@ -219,6 +219,7 @@ class ProblemChecks:
     async def _workloads(self) -> list[Found]:
         fleet = self._fleet
         found = list(workloads.runner_problems(fleet.nodes))
+        found += workloads.maintenance_problems(fleet)
         risks = self._zone_risks()
         async for name in paced(sorted(fleet.workloads.keys()), WORKLOADS_PER_TURN):
             workload = fleet.workloads.get(name)

@@ -203,6 +203,17 @@ def with_release_problems(fleet: FleetTables, of_workloads: Iterable[Found]) -> 
     return list(found.values())
 
 
+def maintenance_problems(fleet: FleetTables) -> Iterator[Found]:
+    """Yield a problem for each application in maintenance, so that the mode is not forgotten."""
+    for application in fleet.applications:
+        if (mode := application.maintenance) is not None and not application.is_removed:
+            name = application.name
+            cause = f"{f'User {mode.user}' if mode.user else 'An operator'} has turned it on"
+            remedy = f"End it with `loggos fleet maintenance {name} off`. `loggos fleet show {name}` tries each proxy"
+            what = f"Maintenance mode is on for application {name}"
+            yield Found(problem("application_maintenance", name, what, cause, remedy, f"/applications/show?name={name}"))
+
+
 def _release_problem(application: Application, release: AppRelease) -> Problem:
     """Return the problem of a failed release. It lasts until a later release is done."""
     name = application.name

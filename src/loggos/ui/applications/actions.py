@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -69,7 +69,7 @@ class StopApplication(_OnApplication, frozen=True):
     BUTTON = "Stop"
     WARNING = (
         "All tasks of {name} end, including a release command that is running. "
-        "Its releases and secrets are kept, and `loggos fleet apply` starts it again"
+        "Its releases and secrets are kept, and `loggos fleet start {name}` starts it again"
     )
 
     def command(self) -> list[str]:
@@ -87,6 +87,44 @@ def _inventory(request: Request, *, is_destroyed: bool) -> Sequence[tuple[str, S
     except EXPECTED_ERRORS as error:
         return [("What goes cannot be listed:", [describe(error)])]
     return msgspec.convert(found, Inventory).sections()
+
+
+class StartApplication(_OnApplication, frozen=True):
+    """Starts a stopped application from its last good release."""
+
+    TITLE = "Start {name} from its last good release"
+    BUTTON = "Start"
+
+    def command(self) -> list[str]:
+        return ["fleet", "start", self._argument]
+
+    def run(self, request: Request) -> Done:
+        release = self._call(request, "app.start")
+        return Done(f"Release {release['number']} is the {release['reason']}." if release else f"{self.name} is not stopped.")
+
+
+class EndMaintenance(_OnApplication, frozen=True):
+    """Turns an application's maintenance mode off."""
+
+    TITLE = "End the maintenance of {name}"
+    BUTTON = "End maintenance"
+    MODE: ClassVar[str] = "off"
+
+    def command(self) -> list[str]:
+        return ["fleet", "maintenance", self.name, self.MODE]
+
+    def run(self, request: Request) -> Done:
+        unconfirmed = self._call(request, "app.maintenance", is_on=self.MODE == "on")["unconfirmed"]
+        return Done(" ".join((f"Maintenance mode of {self.name} is {self.MODE}.", *unconfirmed)))
+
+
+class BeginMaintenance(EndMaintenance, frozen=True):
+    """Turns an application's maintenance mode on."""
+
+    TITLE = "Put {name} into maintenance"
+    BUTTON = "Begin maintenance"
+    WARNING = "Visitors of {name} get its maintenance page with status 503. Its replicas, workers and schedules keep running"
+    MODE: ClassVar[str] = "on"
 
 
 class RemoveApplication(_OnApplication, frozen=True):

@@ -25,7 +25,9 @@ class Scale(_OnWorkload, frozen=True):
     TITLE = "Scale {name}"
     BUTTON = "Scale"
     replicas: Annotated[
-        int, msgspec.Meta(ge=0), Input("Replicas", "This holds until the fleet file is applied, or the autoscaler changes it")
+        int,
+        msgspec.Meta(ge=0),
+        Input("Replicas", "An application keeps this unless its file names a count. Elsewhere, apply resets it"),
     ]
 
     def command(self) -> list[str]:
@@ -79,7 +81,7 @@ class Stop(_OnWorkload, frozen=True):
 
     TITLE = "Stop {name}"
     BUTTON = "Stop"
-    WARNING = "All tasks of {name} end, and no more are started until you run `loggos fleet apply`"
+    WARNING = "All tasks of {name} end, and no more are started until you start or apply it again"
     remove: Annotated[bool, Input("Also remove it", "Its revisions, events and logs are lost")] = False
     list_page: Literal["/services", "/tasks"] = "/services"
 
@@ -89,6 +91,20 @@ class Stop(_OnWorkload, frozen=True):
     def run(self, request: Request) -> Done:
         self._call(request, "fleet.stop", is_removed=self.remove)
         return Done(f"Removing {self.name}.", self.list_page) if self.remove else Done(f"Stopping {self.name}.")
+
+
+class Resume(_OnWorkload, frozen=True):
+    """Starts a stopped service or schedule of an application."""
+
+    TITLE = "Start {name}"
+    BUTTON = "Start"
+
+    def command(self) -> list[str]:
+        return ["fleet", "start", self.name]
+
+    def run(self, request: Request) -> Done:
+        self._call(request, "fleet.resume")
+        return Done(f"Started {self.name}.")
 
 
 class StartRun(_OnWorkload, frozen=True):
