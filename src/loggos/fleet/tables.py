@@ -93,8 +93,9 @@ class FleetTables(TableStateMachine):
 
         public = (self.nodes, self.workloads, self.revisions, self.runs, self.tasks, self.queues, self.secrets, self.changes)
         of_applications = (self.applications, self.releases, self.owners)
-        later = (self.volumes, self.measurements, self.measuring, self.rotations, self.destructions, self.choices, self.pages, self.artifacts)
-        super().__init__((*public, self.marks, self.last_ids, self.rehearsals, *of_applications, *later), handlers)
+        later = (self.volumes, self.measurements, self.measuring, self.rotations)
+        of_releases = (self.destructions, self.choices, self.pages, self.artifacts)
+        super().__init__((*public, self.marks, self.last_ids, self.rehearsals, *of_applications, *later, *of_releases), handlers)
 
     # --- reading -------------------------------------------------------------------------------------------------------------
 

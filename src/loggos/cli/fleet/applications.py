@@ -12,7 +12,7 @@ from loggos.cli.connection import fleet_client
 from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.operator_choices import chosen_lines, maintenance_lines, state_of
-from loggos.cli.fleet.releasing import application_details, failure_output, print_failure, step_of
+from loggos.cli.fleet.releasing import application_details, describe_artifact, failure_output, print_failure, step_of
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
@@ -108,8 +108,10 @@ def _print_releases(kept: Sequence[ReleaseView]) -> None:
         changed = ", ".join(name.partition(".")[2] for name in each.changed)
         command = "" if each.command == "none" else each.command
         commit = _describe_commit(each.commit)
-        rows.append((str(each.number), each.state, text.moment(each.wall_ms), each.user, each.reason, command, changed, commit))
-    print(*text.table(("release", "state", "began", "by", "reason", "command", "changed", "commit"), rows), sep="\n")
+        artifact = ", ".join(one.sha256[:12] for one in each.artifacts if one.sha256 and one.kind != "environment")
+        began = text.moment(each.wall_ms)
+        rows.append((str(each.number), each.state, began, each.user, each.reason, command, changed, artifact, commit))
+    print(*text.table(("release", "state", "began", "by", "reason", "command", "changed", "artifact", "commit"), rows), sep="\n")
     if notes := [text.wrapped(note, f"{each.number}: ") for each in kept if (note := each.failure or each.progress)]:
         print("", *notes, sep="\n")
 
@@ -148,6 +150,8 @@ def show_application(api: FleetClient, name: str, latest: slice, as_json: bool) 
     for label, value in (("project", application.project), ("commit", commit), ("routes", ", ".join(application.routes))):
         if value:
             print(text.wrapped(value, f"{label:<12}"))
+    for artifact in (one for each in details.releases if each.number == application.good for one in each.artifacts if one.sha256):
+        print(text.wrapped(describe_artifact(artifact), f"{artifact.kind:<12}"))
     if application.workloads:
         print("", *text.status_table(application.workloads, failing_services(standings)), "", sep="\n")
     _print_releases(details.releases[latest])

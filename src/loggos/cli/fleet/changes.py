@@ -56,6 +56,7 @@ def apply(
     dry_run: Annotated[bool, Option("--dry-run", help="Show the old and new values, and whether they fit")] = False,
     vendor: Annotated[bool, Option("--vendor", help="Upload the requirements' wheels, for nodes without an index")] = False,
     replace: Annotated[bool, Option("--replace", help="Take over another project's names; start renamed volumes empty")] = False,
+    rebuild: Annotated[bool, Option("--rebuild", help="Run the build command, even if its result is stored")] = False,
     env: EnvOption = None,
     preview: PreviewOption = None,
     host: HostOption = None,
@@ -82,7 +83,7 @@ def apply(
     with fleet_client(options.cluster) as api:
         _submit(api, read, _without_uploads(read), claim, is_dry_run=True)  # A refusal should come before the upload.
         report = (lambda line: None) if options.as_json else (lambda line: print(text.fitted(line), flush=True))
-        specs = upload_sources(read, api, vendor=vendor, report=report, is_dry_run=dry_run)
+        specs = upload_sources(read, api, vendor=vendor, rebuild=rebuild, report=report, is_dry_run=dry_run)
         if read.application:
             _warn_of_hidden_variables(api, read)
             claim |= {"commit": commit} if (commit := commit_of(read, warn)) else {}

@@ -16,7 +16,8 @@ from loggos.cli.fleet.output import OUTAGE_S, WAIT_MS, Printer
 from loggos.cli.fleet.rollout import Progress
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
-from loggos.fleet.api.views import ApplicationDetails, ApplicationView, Details, Finding, LogCursor, ReleaseView
+from loggos.fleet.api.views import ApplicationDetails, ApplicationView, ArtifactView, Details, Finding, LogCursor, ReleaseView
+from loggos.fleet.code.request import BUILD
 from loggos.fleet.workloads import RELEASE, scoped
 from loggos.operations.workloads.logs import last_lines, read_logs
 
@@ -95,6 +96,12 @@ def step_of(release: ReleaseView, note: str) -> str:
     return note if note.startswith(f"{release.state} ") else f"{release.state}: {note}".removesuffix(": ")
 
 
+def describe_artifact(artifact: ArtifactView) -> str:
+    """Return an artifact's digest and platform, and the variables on which it depends."""
+    variables = f", which depends on {', '.join(artifact.variables)}" if artifact.variables else ""
+    return f"{artifact.sha256[:12]}{artifact.platform and ' for '}{artifact.platform}{variables}"
+
+
 def failure_output(api: FleetClient, release: ReleaseView) -> list[str]:
     """Return the last lines of the task that shows why a release has failed."""
     return last_lines(api, release.failed_workload, release.log_task) if release.log_task else []
@@ -119,11 +126,13 @@ class _Report:
         self._progress = Progress()
         self._step = ""
         self._built_by: tuple[str, int] | None = None
+        self._knows_builder = False
         self._cause: list[str] = []
 
     def update(self, application: ApplicationView, release: ReleaseView) -> None:
         if release.state in ("waiting", "preparing"):
             self._announce(release, release.progress)
+        self._follow_builder(release)
         if self.is_reading:
             try:
                 self.is_reading = self._read_command(release) if release.run else self._read_build(release)
@@ -143,7 +152,12 @@ class _Report:
             print_failure(release, failure_output(self._api, release) or self._cause)
             print()
         elif release.state == "done":
-            print(f"\n{self._name}: release {release.number} is {text.coloured('done')}")
+            print()
+            for artifact in release.artifacts:
+                if artifact.kind == BUILD and artifact.sha256:
+                    verb = "reused" if artifact.is_reused else "stored"
+                    print(text.wrapped(f"{self._name}: {verb} the build {describe_artifact(artifact)}", "", "  "))
+            print(f"{self._name}: release {release.number} is {text.coloured('done')}")
             for status in application.workloads:
                 if old := sum(len(each.tasks) for each in status.findings if each.kind == "stopping"):
                     print(f"{status.name}: {text.counted(old, 'old replica')} may finish work until stop_timeout")
@@ -154,6 +168,16 @@ class _Report:
             self._step = step
             self._progress.erase()
             print(text.fitted(step), flush=True)
+
+    def _follow_builder(self, release: ReleaseView) -> None:
+        """Turn to the task that has claimed the build, since the first one may only be waiting for it."""
+        builds = (each for each in release.artifacts if each.kind == BUILD and not each.is_reused)
+        builder = next(((each.workload, each.task) for each in builds), None)
+        if builder is None or self._knows_builder or release.run or (release.state == "done" and not self._step):
+            return
+        self._knows_builder = True
+        if builder != self._built_by:
+            self._built_by, self._cursor, self.is_reading = builder, None, True
 
     def _read_command(self, release: ReleaseView) -> bool:
         is_old = release.state == "done" and not self._step

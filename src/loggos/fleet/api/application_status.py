@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from loggos.fleet.api.calls import FleetRight, allows
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import status_of
-from loggos.fleet.api.views import ApplicationView, MaintenanceView, ReleaseChanges, ReleaseView, Status, WorkloadChange
+from loggos.fleet.api.views import ApplicationView, ArtifactView, MaintenanceView, ReleaseChanges, ReleaseView, Status, WorkloadChange
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.applications import Application, AppRelease, ReleaseState, prefix_of
+from loggos.fleet.code.artifacts import artifacts_of
 from loggos.fleet.controller.releases import unfinished_services
 from loggos.fleet.dependencies import awaited_services
 from loggos.fleet.release_rules import command_of, is_command_busy
@@ -79,6 +80,7 @@ def release_view(machine: FleetStateMachine, release: AppRelease) -> ReleaseView
         restores=release.fallback or release.restores,
         commands_since=release.commands_since,
         warning=_warning(machine, release),
+        artifacts=_artifacts(machine, release),
         commit=release.commit,
     )
 
@@ -104,6 +106,16 @@ def release_changes(machine: FleetStateMachine, release: AppRelease, viewer: Pri
         else:
             changes.append(WorkloadChange(name, "added" if name in new else "removed"))
     return ReleaseChanges(base.number if base else 0, tuple(changes))
+
+
+def _artifacts(machine: FleetStateMachine, release: AppRelease) -> tuple[ArtifactView, ...]:
+    revisions = [machine.revisions[member] for member in release.members]
+    unbuilt = sorted({each.spec.code.archive for each in revisions if each.spec.code and not each.spec.build})
+    stored = (
+        ArtifactView(row.kind, row.sha256, row.platform, row.variables, row.workload, row.task, row.wall_ms < release.wall_ms)
+        for row in artifacts_of(machine, revisions)
+    )
+    return (*(ArtifactView("code", sha256) for sha256 in unbuilt), *stored)
 
 
 def _command_state(machine: FleetStateMachine, release: AppRelease) -> str:

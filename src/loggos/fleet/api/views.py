@@ -231,6 +231,18 @@ class Logs(View, frozen=True):
     is_current: bool
 
 
+class ArtifactView(View, frozen=True):
+    """A stored file from which a release starts. `kind` is build, environment, or code if nothing is built."""
+
+    kind: str
+    sha256: str  # "" until it is stored
+    platform: str = ""
+    variables: tuple[str, ...] = ()  # on which a build depends
+    workload: str = ""  # whose `task` has made it, or is making it
+    task: int = 0
+    is_reused: bool = False  # it was made before this release, or by another application
+
+
 class ReleaseView(View, frozen=True):
     """One release. `state` is waiting, preparing, rolling or reverting, and ends as done, failed, superseded or stopped."""
 
@@ -251,6 +263,7 @@ class ReleaseView(View, frozen=True):
     restores: int  # the release to which it reverts, by hand or after its failure, or 0
     commands_since: tuple[int, ...]  # the later releases whose commands have started; a revert to this one undoes none
     warning: str  # which release commands its revert has not undone, or ""
+    artifacts: tuple[ArtifactView, ...] = ()
     commit: GitCommit | None = None
 
     @property

@@ -12,7 +12,8 @@ from loggos.base.errors import InputError
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.fleet_file.keys import SHARED_KEYS, TASK_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.fleet_file.values import each, parse_command, parse_name, parse_text
+from loggos.fleet.fleet_file.values import each as list_of
+from loggos.fleet.fleet_file.values import parse_command, parse_name, parse_text
 from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.secrets.variables import is_variable, variable_problem
 from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
@@ -102,7 +103,7 @@ def _read_build(section: Section) -> tuple[tuple[str, ...], tuple[str, ...] | No
         return build, None
     if not build:
         raise section.error("build_variables", "the application has no build: add one, or remove this key")
-    names: tuple[str, ...] = section.get("build_variables", each(parse_text), ())
+    names: tuple[str, ...] = section.get("build_variables", list_of(parse_text), ())
     for name in names:
         if not is_variable(name):
             raise section.error("build_variables", f"{name!r} is not the name of a variable: write one such as API_URL")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tarfile
 import tempfile
+import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache, partial
@@ -43,12 +44,22 @@ RESTARTS_MAX: Final = 8  # of one upload, each because its agent has failed
 
 
 def upload_sources(
-    file: FleetFile, api: FleetClient, *, vendor: bool = False, report: Report = lambda _: None, is_dry_run: bool = False
+    file: FleetFile,
+    api: FleetClient,
+    *,
+    vendor: bool = False,
+    rebuild: bool = False,
+    report: Report = lambda _: None,
+    is_dry_run: bool = False,
 ) -> tuple[WorkloadSpec, ...]:
     """Upload what a fleet file's workloads need, and return their specifications with `code` or `image`. Raises InputError.
 
-    With `vendor`, the wheels of the requirements are uploaded too. A dry run only computes the digests.
+    With `vendor`, the wheels of the requirements are uploaded too. With `rebuild`, no stored build is used again. A dry run only
+    computes the digests.
     """
+    if rebuild and not any(spec.build for spec in file.specs):
+        raise InputError(f"{file.path} has no build command: leave out --rebuild, or set build in [application]")
+    rebuild_ms = time.time_ns() // 1_000_000 if rebuild else 0
     uploader = _Uploader(api, vendor, report, is_dry_run)
 
     @cache
@@ -70,7 +81,7 @@ def upload_sources(
             spec = images.complete(spec)
         except InputError as error:
             raise file.error(spec.name, "image" if source.image else "code", str(error)) from None
-        specs.append(replace(spec, code=code))
+        specs.append(replace(spec, code=code and replace(code, rebuild=rebuild_ms)))
     return tuple(specs)
 
 
