@@ -1,0 +1,167 @@
+"""The record batches of a topic of logs. This module does no I/O.
+
+Each entry is one JSON record. The first record of a batch also has the header CHECKPOINT_HEADER, which says how far the node's
+logs have been read. The entries and that position are thus stored together or not at all, and the node keeps no state of its own.
+
+A batch's sequence number is the offset at which its writer expects it. The broker's check for idempotent producers then makes
+every append conditional: of two batches that continue from the same checkpoint, only one is stored.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.fleet.logs.entries import NOTICES, Entry, Filter, Position
+from loggos.protocols.kafka.codec import put_varint
+from loggos.streams.log.batch_header import CODECS, HEADER_BYTES, MAGIC, PREFIX, BatchHeader, CorruptRecordsError, write_crc
+from loggos.streams.log.producers import SEQUENCES
+from loggos.streams.log.record_codec import records_in, value_and_headers
+
+CHECKPOINT_HEADER: Final = b"loggos.checkpoint"
+PRODUCER_ID: Final = 1 << 62  # Brokers issue no id this large. A partition has one writer, so all nodes can use the same.
+DISORDER_MS: Final = 5_000  # by which an entry may be older than an earlier one of its partition, unless its batch is late
+LATE_RANGES_MAX: Final = 16  # Beyond this, ranges are merged, which only makes some searches read more.
+COMPRESSED_BYTES_MIN: Final = 2 << 10  # a smaller batch gains little
+_GZIP: Final = CODECS.index("gzip")  # every consumer can read it
+_GZIP_BITS: Final = 16 + zlib.MAX_WBITS
+
+
+class LogRecord(msgspec.Struct, frozen=True, gc=False):
+    """The value of a record. Its fields are the columns of LOG_SCHEMA."""
+
+    workload: str
+    release: int
+    task: int
+    node: int
+    stream: str
+    text: str
+    time_us: int
+    stream_offset: int
+
+
+class LateRange(NamedTuple):
+    """Offsets whose entries may be as old as `oldest_ms`, as after an outage or a step of the clock."""
+
+    start: int
+    end: int
+    oldest_ms: int
+
+
+class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The state of a partition up to and including one batch. The default is that of an empty partition."""
+
+    position: Position = Position()
+    begun_us: int = 0  # identifies the disk to which the position refers
+    newest_ms: int = 0
+    late: tuple[LateRange, ...] = ()
+
+    def with_batch(self, entries: Sequence[Entry], offset: int) -> Checkpoint:
+        """Return the checkpoint after sorted entries that are appended at `offset`. The position is left as it is."""
+        oldest_ms = entries[0].time_us // 1000
+        late = list(self.late)
+        if oldest_ms < self.newest_ms - DISORDER_MS:
+            late.append(LateRange(offset, offset + len(entries), oldest_ms))
+        gaps = [(late[at + 1].start - late[at].end, at) for at in range(len(late) - 1)]
+        if gaps and (min(gaps)[0] == 0 or len(late) > LATE_RANGES_MAX):
+            at = min(gaps)[1]
+            first, second = late[at : at + 2]
+            late[at : at + 2] = [LateRange(first.start, second.end, min(first.oldest_ms, second.oldest_ms))]
+        newest_ms = max(self.newest_ms, entries[-1].time_us // 1000)
+        return Checkpoint(self.position, self.begun_us, newest_ms, tuple(late))
+
+
+def encode_batch(entries: Sequence[Entry], checkpoint: Checkpoint, offset: int) -> bytes:
+    """Return the batch of some sorted entries, which is valid only at this offset of its partition."""
+    first_ms = entries[0].time_us // 1000
+    body = bytearray()
+    for number, entry in enumerate(entries):
+        value = LogRecord(
+            entry.workload, entry.release, entry.task, entry.node, entry.stream, entry.text, entry.time_us, entry.offset
+        )
+        record = bytearray(1)  # the attributes
+        put_varint(record, 2 * (entry.time_us // 1000 - first_ms))  # all varints are zigzag-encoded
+        put_varint(record, 2 * number)
+        record.append(1)  # a null key
+        _put_bytes(record, msgspec.json.encode(value))
+        record.append(0 if number else 2)  # the count of headers
+        if not number:
+            _put_bytes(record, CHECKPOINT_HEADER)
+            _put_bytes(record, msgspec.json.encode(checkpoint))
+        _put_bytes(body, record)
+    codec = _GZIP if len(body) >= COMPRESSED_BYTES_MIN else 0
+    stored = zlib.compress(body, 1, _GZIP_BITS) if codec else body
+    head = BatchHeader(
+        base=0,
+        length=HEADER_BYTES - PREFIX + len(stored),
+        epoch=0,
+        magic=MAGIC,
+        crc=0,
+        attributes=codec,
+        last_delta=len(entries) - 1,
+        first_ms=first_ms,
+        last_ms=entries[-1].time_us // 1000,
+        producer=PRODUCER_ID,
+        producer_epoch=0,
+        sequence=offset % SEQUENCES,
+        records=len(entries),
+    )
+    batch = bytearray(head.packed()) + stored
+    write_crc(batch)
+    return bytes(batch)
+
+
+def _put_bytes(out: bytearray, data: bytes | bytearray) -> None:
+    put_varint(out, 2 * len(data))
+    out += data
+
+
+class StoredBatch(NamedTuple):
+    """A batch as it was fetched. Its methods raise CorruptRecordsError unless a node has written it."""
+
+    header: BatchHeader
+    body: memoryview
+
+    def checkpoint(self) -> Checkpoint:
+        """Return the state of the partition at the batch's end."""
+        _, headers = value_and_headers(next(records_in(memoryview(self._expanded()), self.header)))
+        try:
+            return msgspec.json.decode(dict(headers).get(CHECKPOINT_HEADER) or b"", type=Checkpoint)
+        except msgspec.MsgspecError:
+            raise CorruptRecordsError(f"the batch at offset {self.header.base} has no checkpoint") from None
+
+    def entries(self, wanted: Filter) -> list[Entry]:
+        """Return at least the entries that have one of the filter's texts. Most others are not even decoded."""
+        body = self._expanded()
+        texts = [text.lower() if wanted.ignores_case else text for text in wanted.texts]
+        needles = [msgspec.json.encode(text)[1:-1] for text in texts] + [b'"stream":"%s"' % NOTICES.encode()]
+
+        def may_match(data: bytes) -> bool:
+            if wanted.ignores_case:
+                data = data.lower() if data.isascii() else data.decode(errors="ignore").lower().encode()
+            return any(needle in data for needle in needles)
+
+        if texts and not may_match(body):
+            return []
+        found = []
+        for record in records_in(memoryview(body), self.header):
+            if not texts or may_match(bytes(record.whole)):
+                row = _DECODER.decode(value_and_headers(record)[0] or b"")
+                found.append(
+                    Entry(row.time_us, row.task, row.stream, row.stream_offset, row.node, row.workload, row.release, row.text)
+                )
+        return found
+
+    def _expanded(self) -> bytes:
+        if self.header.producer != PRODUCER_ID or self.header.codec not in (0, _GZIP):
+            raise CorruptRecordsError(f"no node has written the batch at offset {self.header.base}")
+        try:
+            return zlib.decompress(self.body, _GZIP_BITS) if self.header.codec else bytes(self.body)
+        except zlib.error as error:
+            raise CorruptRecordsError(f"the batch at offset {self.header.base} is damaged: {error}") from None
+
+
+_DECODER: Final = msgspec.json.Decoder(LogRecord)

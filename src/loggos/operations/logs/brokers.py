@@ -1,0 +1,32 @@
+"""An agent's connections to the brokers, on which it acts as the node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from loggos.security.log_topics import SHIPPER_CLIENT_ID
+
+if TYPE_CHECKING:
+    from loggos.fleet.agent.agent import Agent
+    from loggos.protocols.kafka.client import Kafka
+
+PROTOCOL: Final = "kafka"  # under which a broker registers its address
+TIMEOUT_S: Final = 8.0  # longer than a broker may take for an append
+
+
+def broker_addresses(agent: Agent) -> list[str]:
+    """Return the addresses of the live brokers, this node's first. A cluster that serves no streams has none."""
+    live = [each for each in agent.members.registrations if not each.is_fenced]
+    found = {each.node: address.at for each in live for address in each.addresses if address.protocol == PROTOCOL}
+    own = [agent.config.seen_locally(found.pop(agent.config.id))] if agent.config.id in found else []
+    return [*own, *found.values()]
+
+
+def connect(addresses: list[str], secrets: str | None) -> Kafka:
+    """Return a client of these brokers. `secrets` is the node's secrets directory, if it has one. This reads files."""
+    from loggos.protocols.kafka.client import Kafka
+    from loggos.security.profile import node_profile
+    from loggos.security.secrets_directory import SecretsDirectory
+
+    profile = node_profile(SecretsDirectory(secrets), [], ()) if secrets else None
+    return Kafka(",".join(addresses), TIMEOUT_S, profile, client_id=SHIPPER_CLIENT_ID.encode())
