@@ -160,6 +160,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-sshd": lambda: not os.path.exists("/usr/sbin/sshd"),
     "no-nft": lambda: shutil.which("nft") is None,
     "no-curl": lambda: shutil.which("curl") is None,
+    "no-jq": lambda: shutil.which("jq") is None,
     "no-kcat": lambda: shutil.which("kcat") is None,
     "no-java-compiler": lambda: not has_java_compiler(),
     "no-go-client": lambda: not has_go_client(),

@@ -8,6 +8,7 @@ import pytest
 from loggos.fleet.fleet_file.application import APPLICATION_KEYS
 from loggos.fleet.fleet_file.autoscale import AUTOSCALE_KEYS
 from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS
+from loggos.fleet.fleet_file.overrides import ENVIRONMENT_KEYS
 from loggos.fleet.fleet_file.reader import QUEUE_KEYS, parse_fleet_file
 from loggos.fleet.postgres.table import KEYS as POSTGRES_KEYS
 from loggos.fleet.proxy.table import KEYS as PROXY_KEYS
@@ -20,6 +21,7 @@ KEYS = {
     "`autoscale`": set(AUTOSCALE_KEYS),
     "`[task.NAME]`": set(TASK_KEYS),
     "`[postgres.NAME]`": set(POSTGRES_KEYS) - set(SHARED_KEYS) | {"memory", "roles"},
+    "`[env.NAME]`": set(ENVIRONMENT_KEYS),
     "`[queue.NAME]`": set(QUEUE_KEYS),
     "`[proxy]`": set(PROXY_KEYS) - set(SHARED_KEYS),
 }

@@ -32,7 +32,7 @@ def promote(
 ) -> None:
     """Release the very code, build and images that an environment has run.
 
-    Nothing is built, and only the fleet file is read. It gives the target its settings, and must be the file from which the
+    Nothing is built, and no code is read. The fleet file gives the target its settings, and must be the one from which the
     environment was applied. The target keeps its own secrets, and its release command runs.
 
     Example: loggos fleet promote staging --release 12

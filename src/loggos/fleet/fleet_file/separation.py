@@ -36,8 +36,7 @@ def separated(
 ) -> list[WorkloadSpec]:
     """Return the specifications of `variant`, given those of the file's own application. `host` is a preview's, or ""."""
     hosts = _derived_hosts(base, variant.host) | _overridden_hosts(base, specs, sections)
-    inherited = (spec.bucket for spec in specs if spec.bucket and not sections[spec.name].is_overridden("bucket"))
-    buckets = {} if variant.label else {name: f"{name}-{variant.environment.name}" for name in inherited}
+    buckets = _own_buckets(base, specs, sections, "" if variant.label else f"-{variant.environment.name}")
     specs = [_renamed(spec, sections[spec.name], hosts, buckets, _is_inherited) for spec in specs]
     taken = [*base]
     if variant.label:
@@ -69,14 +68,24 @@ def _derived_hosts(specs: Sequence[WorkloadSpec], host: str) -> dict[str, str]:
     return dict.fromkeys(old, host) | {name: label + ("." if label == ANY_HOST else "-") + host for name, label in labels.items()}
 
 
+def _counterparts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec]) -> list[tuple[WorkloadSpec, WorkloadSpec]]:
+    before = {spec.name.partition(".")[2]: spec for spec in base if spec.application}
+    return [(old, spec) for spec in specs if (old := before.get(spec.name.partition(".")[2]))]
+
+
+def _own_buckets(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section], end: str) -> Names:
+    """Workloads that share a bucket in the file also share the one that an environment sets for one of them."""
+    pairs = [(old.bucket, spec) for old, spec in _counterparts(base, specs) if old.bucket and spec.bucket]
+    overridden = {old: spec.bucket for old, spec in pairs if sections[spec.name].is_overridden("bucket")}
+    return {spec.bucket: spec.bucket + end for spec in base if spec.bucket} | overridden
+
+
 def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section]) -> Names:
     """Pair the hosts of the routes that an environment replaces with its own, in their order."""
-    before = {spec.name.partition(".")[2]: spec for spec in base if spec.application}
     hosts = {}
-    for spec in specs:
-        old = before.get(spec.name.partition(".")[2])
+    for old, spec in _counterparts(base, specs):
         new = [name for name in _hosts([spec]) if not name.startswith(ANY_HOST)]
-        if old and new and sections[spec.name].is_overridden("route"):
+        if new and sections[spec.name].is_overridden("route"):
             hosts |= dict.fromkeys(_hosts([old]), new[0]) | dict(zip(_hosts([old]), new, strict=False))
     return {old: new for old, new in hosts.items() if not old.startswith(ANY_HOST)}
 

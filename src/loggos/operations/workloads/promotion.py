@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.fleet.applications import is_released
-from loggos.fleet.code.artifacts import BUILD
+from loggos.fleet.code.request import BUILD
 from loggos.operations.workloads.uploads import upload_sources
 
 if TYPE_CHECKING:
