@@ -279,10 +279,10 @@ class ClientConnection(asyncio.Protocol):
 
     # --- the end ----------------------------------------------------------------------------------------------------------------
 
-    def reject(self, status: int, reason: str, request: Request | None = None, *, has_body: bool = True) -> None:
+    def reject(self, status: int, reason: str, request: Request | None = None) -> None:
         """Send an error of the proxy's own, as the page of the request's application if it has one, and close."""
         page = self.proxy.router.pages.error(request, status) if request is not None else None
-        has_body = has_body and (request is None or request.method != b"HEAD")
+        has_body = request is None or request.method != b"HEAD"
         self.transport.write(page or error_response(status, reason, has_body=has_body))
         self._close(lingers=True)
 

@@ -116,7 +116,7 @@ class TcpConnection(ClientConnection):
             self.extend_deadline()
             self.exchange.begin(now_s)
 
-    def reject(self, status: int, reason: str, request: Request | None = None, *, has_body: bool = True) -> None:
+    def reject(self, status: int, reason: str, request: Request | None = None) -> None:
         self.reset()
 
 
