@@ -8,7 +8,15 @@ from collections.abc import Sequence
 from loggos.fleet.api.calls import FleetRight, allows
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import status_of
-from loggos.fleet.api.views import ApplicationView, ArtifactView, MaintenanceView, ReleaseChanges, ReleaseView, Status, WorkloadChange
+from loggos.fleet.api.views import (
+    ApplicationView,
+    ArtifactView,
+    MaintenanceView,
+    ReleaseChanges,
+    ReleaseView,
+    Status,
+    WorkloadChange,
+)
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.applications import Application, AppRelease, ReleaseState, prefix_of
 from loggos.fleet.code.artifacts import artifacts_of
