@@ -17,7 +17,7 @@ def read_assets(section: Section, spec: WorkloadSpec) -> dict[str, object]:
     """Return the fields of the key. Raises InputError."""
     if "assets" in section and not spec.routes:
         raise section.error("assets", "only a service with a route serves assets: add route, or remove assets")
-    value = section.get("assets", _parse_assets, True)
+    value: bool | tuple[str, ...] = section.get("assets", _parse_assets, True)
     return {"drops_assets": not value, "asset_folders": value if isinstance(value, tuple) else ()}
 
 
