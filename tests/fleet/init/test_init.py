@@ -17,6 +17,7 @@ DJANGO = {
     "manage.py": "import django",
     "site_/wsgi.py": "application = get_wsgi_application()",
     "site_/settings.py": "STATIC_ROOT = 's'\nSECRET_KEY = env('SECRET_KEY')\nALLOWED_HOSTS = env.list('DJANGO_ALLOWED_HOSTS')",
+    "site_/middleware.py": "from whitenoise import middleware",
     "site_/celery.py": "app = Celery('site')\napp.conf.beat_schedule = {}",
     "requirements.txt": "Django\ngunicorn==23\n# uvicorn",
 }

@@ -1,9 +1,14 @@
 """Writes a first fleet file for a project. It reads the project's files, and runs none of its code.
 
-project.py     the project's files and requirements
-draft.py       the tables that are being put together, and their text
-heroku.py      Procfile, app.json and the conventions of Heroku's Python buildpack
-frameworks.py  the commands of a project without a Procfile, and Django's settings
-servers.py     makes a web server's command listen where the fleet expects it
-compose.py     `draft_fleet_file`, which uses all of them
+project.py        the files and requirements of one folder, in one language
+layout.py         which folder has the server, and which the frontend
+draft.py          the tables that are being put together, and their text
+heroku.py         Procfile, app.json and the conventions of Heroku's Python buildpack
+frameworks.py     the commands of a Python project without a Procfile
+node.py, go.py    the build and the command of a package.json and a go.mod
+command_lines.py  makes a known server's command listen where the fleet expects it; ports.py does so for other programs
+variables.py      which environment variables the code reads
+storage.py        PostgreSQL, Redis and local files
+settings.py       the values and secrets for the other variables, and Django's settings
+compose.py        `draft_fleet_file`, which uses all of them
 """

@@ -38,7 +38,7 @@ def adapted(draft: Draft, project: Project, written: str) -> str:
     command = re.sub(r"(?<![^\s=])/app/", "./", command)  # where Heroku and Dokku put the project
     if not any(project.search("(?i)worker_concurrency")):  # By default, Celery starts a process for each core of the node.
         command = _CELERY_WITHOUT_SIZE.sub(r"\1 --concurrency 2", command)
-    if "RQ_REDIS_URL" not in command and project.reads("REDIS_URL"):  # By default, RQ connects to localhost.
+    if "RQ_REDIS_URL" not in command and project.mentions(r"\bREDIS_URL\b"):  # By default, RQ connects to localhost.
         command = _RQ_WITHOUT_ADDRESS.sub(r'\1RQ_REDIS_URL="$REDIS_URL" ', command)  # `ps` would show the password in --url.
     return command
 

@@ -10,23 +10,25 @@ from typing import Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.code.extras import SOURCES_WITH_EXTRAS
+from loggos.fleet.code.folder import IGNORE_NAME
 from loggos.fleet.code.requirements import application_source, declared_extras
 from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
 from loggos.fleet.fleet_file.identity import folder_name
 from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
-from loggos.fleet.init import frameworks, heroku
+from loggos.fleet.init import frameworks, go, heroku, layout, node, settings, storage
 from loggos.fleet.init.command_lines import adapted, bound_to_port
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
+from loggos.fleet.init.variables import EXAMPLE_FILES, Variable, read_examples, read_variables
 from loggos.fleet.workloads import RELEASE
 
 IMAGE_ARCHIVE: Final = "image.tar"
 _PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
-_OTHER_DRIVERS: Final = ("mysqlclient", "pymysql", "mysql-connector-python", "aiomysql", "mariadb", "pymongo", "oracledb")
-_REDIS_CLIENTS: Final = (
-    "redis", "valkey", "celery[redis]", "dramatiq[redis]", "rq", "django-rq", "django-redis", "channels-redis", "arq",
-)  # fmt: skip
-_COMPOSE_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+_START_SCRIPTS: Final = r"((docker-)?entrypoint|boot(strap)?|start(up)?)\.sh"
+_LARGE_PACKAGES: Final = {
+    "2GiB": ("torch", "tensorflow", "transformers", "sentence-transformers", "spacy"),
+    "1GiB": ("streamlit", "gradio", "dash", "panel", "pandas", "langchain", "wagtail", "next", "nuxt", "@strapi/strapi"),
+}
 _SOCKETS_IN_MEMORY: Final = r"\b(SocketIO|Sock|socketio\.(Async)?Server|WebSocketRoute)\(|^ *@\w+\.websocket\(|InMemoryChannel"
 _SCHEDULER_NAME: Final = re.compile(r"(?<!heart)beat|clock|scheduler|cron")
 _SCHEDULER_COMMAND: Final = re.compile(r"\bcelery\b.* (beat|--beat|-B)\b|\brqscheduler\b")
@@ -35,36 +37,31 @@ _SCHEDULER_COMMAND: Final = re.compile(r"\bcelery\b.* (beat|--beat|-B)\b|\brqsch
 def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     """Return a valid fleet file for a folder. Raises InputError if the project cannot be read, or has nothing to run."""
     name = name or re.sub(r"[^a-z0-9]+", "-", folder_name(folder.resolve()).lower())[:APPLICATION_CHARS_MAX].strip("-") or "app"
-    draft = Draft(name, host or f"{name.replace('_', '-').strip('-')}.localhost")
+    root = Project(folder)
+    project = layout.find_server(folder)
+    draft = Draft(name, host or settings.default_host(project, name))
     draft.put("application", "name", name, f"its workloads and secrets are called {name}.NAME")
-    draft.put("defaults", "memory", "512MiB", "what each replica reserves, and its limit")
-    project = Project(folder)
+    draft.put("defaults", "memory", _memory(project), "what each replica reserves, and its limit")
     manifest = heroku.read_app_json(project)
     heroku.add_variables(draft, manifest)
-    commands = heroku.read_procfile(project)
-    if commands:
-        draft.guesses.append(f"The Procfile has the commands: {', '.join(commands)}.")
-    commands = commands or frameworks.guess_processes(draft, project)
-    if commands:
-        _add_extras(draft, project)
-        _add_build(draft, project)
-    else:
-        _add_image(draft, project)
+    commands = _add_build(draft, root, project)
     heroku.add_predeploy(draft, project, manifest)
     for process, command in commands.items():
         _add_process(draft, project, process, command)
     heroku.add_operations(draft, project, manifest)
-    frameworks.add_settings(draft, project)
-    _add_database(draft, project)
-    _add_redis(draft, project)
+    _add_variables(draft, root, project)
     _add_dyno(draft, project)
     heroku.warn_of_the_rest(draft, project, manifest)
-    if project.has(".env"):
-        command = f"loggos secret import {shlex.quote(str(folder / '.env'))} --app {name}"
-        draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
-        for kind, variable in ("postgres.", "DATABASE_URL"), ("redis.", "REDIS_URL"):
-            if any(table.startswith(kind) for table in draft.tables) and variable in project.text(".env"):
-                draft.warnings.append(f"The {variable} in .env would take precedence over the fleet's own: do not import it.")
+    frontend = layout.find_frontend(draft, root, project) if commands else None
+    is_alone = frontend is None and not (project.language == "node" and node.is_workspace(root))
+    layout.relocate(draft, root, project, is_alone=is_alone)
+    if frontend:
+        layout.add_frontend(draft, root, project, frontend)
+    if frontend or project.language == "node":
+        _ignore_node_modules(draft, project if is_alone else root, frontend or project)
+    if unknown := [each for each in dict.fromkeys(draft.open_variables) if not draft.has_variable(each)]:
+        advice = f"Set those that you need with `loggos secret set NAME --app {name}`"
+        draft.warnings.append(f"Cannot tell whether the project needs {', '.join(unknown)}. {advice}.")
     try:
         parse_fleet_file(draft.render(), Path(FILE_NAME))
     except InputError as error:
@@ -72,27 +69,34 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     return draft
 
 
-def _add_database(draft: Draft, project: Project) -> None:
-    if not any(map(project.requires, _OTHER_DRIVERS)):
-        draft.propose_database()
+def _memory(project: Project) -> str:
+    return next((size for size, packages in _LARGE_PACKAGES.items() if project.requires(*packages)), "512MiB")
 
 
-def _add_redis(draft: Draft, project: Project) -> None:
-    """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
-    images = " ".join(re.findall(r"(?m)^\s*image: *(\S+)", "\n".join(map(project.text, _COMPOSE_FILES))))
-    is_read = bool(draft.withdraw_secret("REDIS_URL"))
-    is_needed = is_read or any(map(project.requires, _REDIS_CLIENTS)) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
-    if not is_needed or draft.get("defaults.env", "REDIS_URL"):
+def _add_variables(draft: Draft, root: Project, project: Project) -> None:
+    variables = read_variables(project)
+    examples = read_examples(root, *EXAMPLE_FILES) | read_examples(project, *EXAMPLE_FILES)
+    if project.language != "python":  # Their libraries for settings hide many names from a search.
+        variables = {name: Variable(name, "") for name in examples if project.mentions(rf"\b{name}\b")} | variables
+    if project.language == "node":
+        layout.add_public_variables(draft, project, has_server=False)
+    storage.add_storage(draft, root, project, variables, examples | read_examples(project, ".env"))
+    settings.add_settings(draft, project, variables, examples)
+    for part in [each for each in (project, root) if each.has(".env")][:1]:
+        command = f"loggos secret import {shlex.quote(str(part.folder / '.env'))} --app {draft.name}"
+        draft.warnings.append(f".env is not uploaded. If its values are meant for this cluster, run `{command}`.")
+        if own := ", ".join(sorted(draft.provided & read_examples(part, ".env").keys())):
+            draft.warnings.append(f"In .env, {own} would take precedence over the fleet's own: do not import that.")
+
+
+def _ignore_node_modules(draft: Draft, uploaded: Project, package: Project) -> None:
+    patterns = "\n".join(each.texts(".gitignore", IGNORE_NAME) for each in (uploaded, package))
+    if re.search(r"(?m)^(\*\*/|/)?node_modules/?\s*$", patterns):
         return
-    name = "redis-server" if "service.redis" in draft.tables else "redis"
-    draft.use(name, "REDIS_URL")
-    draft.put(f"redis.{name}", "replicas", 1, "with 3, Redis outlasts the loss of a node")
-    other = f"To keep another, remove it, also from `uses`, and run `loggos secret set REDIS_URL --app {draft.name}`"
-    draft.guesses.append(f"[redis.{name}] provides $REDIS_URL. It needs Redis or Valkey on the nodes. {other}.")
-    if "rabbitmq" not in images and draft.withdraw_secret("CELERY_BROKER_URL"):
-        draft.add_variable("CELERY_BROKER_URL", "${REDIS_URL}", "Celery's queue is in that Redis")
-    elif not is_read:
-        draft.warnings.append("The project uses Redis, but its code does not seem to read $REDIS_URL: make it connect there.")
+    if uploaded.has(IGNORE_NAME):
+        draft.warnings.append(f"Add the line node_modules to {IGNORE_NAME}: the build installs those packages.")
+    else:
+        draft.files[os.path.normpath(f"{draft.get('defaults', 'code') or '.'}/{IGNORE_NAME}")] = "node_modules\n"
 
 
 def _add_extras(draft: Draft, project: Project) -> None:
@@ -108,12 +112,28 @@ def _add_extras(draft: Draft, project: Project) -> None:
         draft.guesses.append(f'These extras or groups are not needed: {others}. Add one with `requirements = "{file}[NAME]"`.')
 
 
-def _add_build(draft: Draft, project: Project) -> None:
-    _add_hook(draft, project, "bin/pre_compile")
-    frameworks.add_static_files(draft, project)
-    _add_hook(draft, project, "bin/post_compile")
-    if project.has("Dockerfile"):
+def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
+    """Add the build, and return the commands by process type. There are none if the project runs as an image."""
+    commands = heroku.read_procfile(project)
+    if commands:
+        draft.guesses.append(f"The Procfile has the commands: {', '.join(commands)}.")
+    if project.language == "node":
+        commands = node.add_node(draft, project, root, commands)
+    elif project.language == "go":
+        commands = go.add_go(draft, project, commands)
+    elif commands := commands or frameworks.guess_processes(draft, project):
+        _add_extras(draft, project)
+        _add_hook(draft, project, "bin/pre_compile")
+        frameworks.add_static_files(draft, project)
+        _add_hook(draft, project, "bin/post_compile")
+    for script in [] if project.has("Procfile") or not commands else project.named(_START_SCRIPTS)[:1]:
+        draft.warnings.append(f"{script} is not run. If it prepares files or data, add those steps to `build` or `release`.")
+    if not commands:
+        draft.tables["application"].pop("build", None)
+        _add_image(draft, project)
+    elif project.has("Dockerfile"):
         draft.guesses.append("The project runs from its folder, without its Dockerfile. To run an image, set `image`.")
+    return commands
 
 
 def _add_hook(draft: Draft, project: Project, hook: str) -> None:
@@ -121,7 +141,7 @@ def _add_hook(draft: Draft, project: Project, hook: str) -> None:
         draft.append_command("build", f"chmod +x {hook} && {hook}" if script.startswith("#!") else f"bash {hook}")
         draft.guesses.append(f"The build runs {hook}, after the requirements are installed.")
         if re.search(r"(?m)^[^#\n]*\bmigrate\b", script):
-            draft.warnings.append(f"{hook} runs migrations, but a build runs on each node: move them to `release`.")
+            draft.warnings.append(f"{hook} runs migrations, but a build does not run for every release: move them to `release`.")
 
 
 def _add_image(draft: Draft, project: Project) -> None:
@@ -169,14 +189,26 @@ def _add_process(draft: Draft, project: Project, name: str, written: str) -> Non
 def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) -> None:
     table = f"service.{WEB}"
     draft.put(table, "route", draft.host, "the host name that the proxy sends here")
-    draft.put(table, "replicas", 1, "with 2, the site outlasts the loss of a node")
+    draft.remark(table, f"After `loggos fleet scale {draft.name}.{WEB} 2`, the site outlasts the loss of a node.")
     draft.put(table, "ready", "tcp", 'a path, such as "/health", also finds a release that cannot respond')
     draft.put(table, "stop_timeout", "30s")
     if re.search(";|&&", command):
         draft.put(table, "start_timeout", "5m", "the command has steps before the server starts")
     draft.guesses.append(f"{WEB} gets the requests for {draft.host}.")
+    names_loopback = re.search(r"localhost|127\.0\.0\.1", command)
+    is_passed = re.search(r"\$\{?PORT\b", command) or project.mentions(r"\bPORT\b")
+    if project.has("Procfile") and not is_bound and (names_loopback or not is_passed):
+        draft.warnings.append(f"Check that {WEB} listens on $PORT, at $LOGGOS_HOST or 0.0.0.0. If its port is fixed, set `port`.")
+    if re.search(r" migrate\b| db upgrade\b|\balembic upgrade\b", command):
+        draft.warnings.append(f"Each replica of {WEB} runs the migrations. Move them to `release` before you add replicas.")
+    if project.language == "python":
+        _add_workers(draft, project, command)
+
+
+def _add_workers(draft: Draft, project: Project, command: str) -> None:
+    table = f"service.{WEB}"
     for path, _ in project.search(_SOCKETS_IN_MEMORY):
-        draft.put(table, "replicas", 1, "more need a message queue between them")
+        draft.remark(table, "Keep one replica: more need a message queue between them.")
         draft.add_variable("WEB_CONCURRENCY", "1", "a process knows only its own WebSocket clients")
         draft.guesses.append(f"{path} keeps WebSocket clients in memory, so {WEB} should have one process.")
         break
@@ -184,17 +216,12 @@ def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) ->
     is_uvicorn = re.search(r"\b(uvicorn|fastapi run) ", command)
     draft.add_variable("WEB_CONCURRENCY", "1" if is_uvicorn else "2", "the processes of gunicorn or uvicorn in each replica")
     draft.add_variable("FORWARDED_ALLOW_IPS", "*", "they accept X-Forwarded-Proto from the proxy of any node")
-    names_loopback = re.search(r"localhost|127\.0\.0\.1", command)
-    if not is_bound and (names_loopback or not re.search(r"\$\{?PORT\b", command)):
-        draft.warnings.append(f"Check that {WEB} listens on $PORT, at $LOGGOS_HOST or 0.0.0.0. If its port is fixed, set `port`.")
-    if re.search(r" migrate\b| db upgrade\b|\balembic upgrade\b", command):
-        draft.warnings.append(f"Each replica of {WEB} runs the migrations. Move them to `release` before you add replicas.")
 
 
 def _add_dyno(draft: Draft, project: Project) -> None:
     """Set $DYNO for code that takes it as the sign of production, which usually turns on a redirect to HTTPS."""
     for path, _ in project.search(r"""["']DYNO["']"""):
-        if f".{draft.host}".endswith(".localhost"):
+        if draft.is_local:
             draft.warnings.append(f"{path} detects Heroku by $DYNO, which is not set for a local host. Set it for production.")
             return
         draft.add_variable("DYNO", "run.1", f"{path} reads it")

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from dataclasses import dataclass, field
 from typing import Final
 
 Value = str | int | bool | list[str]
 WEB: Final = "web"  # the process type that gets requests
+PROXY_PORT: Final = 8000  # by default
+_NEEDS_SUBSHELL: Final = re.compile(r";|\|\||(?<!\()\bcd ")
 _HEAD: Final = "# Deploy this folder with `loggos fleet apply`. Loggos's docs/reference/fleet-file.md lists all keys.\n"
 
 
@@ -23,6 +26,34 @@ class Draft:
     warnings: list[str] = field(default_factory=list)  # what the project has or needs, and the file does not cover
     steps: list[str] = field(default_factory=list)  # the commands to run before `apply`
     files: dict[str, str] = field(default_factory=dict)  # the text of other files to write, by name
+    remarks: dict[str, str] = field(default_factory=dict)  # a comment for each table, by header
+    provided: set[str] = field(default_factory=set)  # the variables that `uses` sets
+    open_variables: list[str] = field(default_factory=list)  # that the project may need, and whose values are unknown
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the host is the user's own machine."""
+        return f".{self.host}".endswith(".localhost")
+
+    @property
+    def origin(self) -> str:
+        """The address that a browser shows, if the proxy has its usual ports."""
+        return f"http://{self.host}:{PROXY_PORT}" if self.is_local else f"https://{self.host}"
+
+    def remark(self, table: str, comment: str) -> None:
+        """Give a table a comment, and create the table if necessary."""
+        self.tables.setdefault(table, {})
+        self.remarks[table] = comment
+
+    def need(self, program: str, file: str) -> None:
+        """Tell the user that the nodes need a program."""
+        self.guesses.append(f"{file} needs {program} on every node.")
+        self.remarks["application"] = f"{self.remarks.get('application', '')} Every node needs {program}."
+
+    def has_variable(self, name: str) -> bool:
+        """Return whether a variable has a value, or the user is asked for one."""
+        is_asked = any(step.startswith(f"loggos secret set {name} ") for step in self.steps)
+        return is_asked or name in self.provided or name in self.tables.get("defaults.env", ())
 
     def put(self, table: str, key: str, value: Value, comment: str = "") -> None:
         """Set a key, in place of any earlier value."""
@@ -34,13 +65,13 @@ class Draft:
 
     def add_variable(self, name: str, value: str, comment: str = "") -> None:
         """Give all workloads a variable, unless they have it."""
-        self.tables.setdefault("defaults.env", {}).setdefault(name, (value, comment))
+        if value != f"${{{name}}}":
+            self.tables.setdefault("defaults.env", {}).setdefault(name, (value, comment))
 
     def add_secret(self, name: str, *, is_generated: bool = False) -> None:
         """Ask the user to set a secret, unless the variable is provided for."""
-        command = f"loggos secret set {name} --app {self.name}"
-        if name not in self.tables.get("defaults.env", ()) and not any(step.startswith(command) for step in self.steps):
-            self.steps.append(command + " --generate" * is_generated)
+        if not self.has_variable(name):
+            self.steps.append(f"loggos secret set {name} --app {self.name}" + " --generate" * is_generated)
 
     def withdraw_secret(self, name: str) -> str:
         """Stop asking the user to set a secret, and return the command that did, or ""."""
@@ -56,35 +87,35 @@ class Draft:
         assert isinstance(used, list)
         self.put("defaults", "uses", [*used, name], f"{comment} and ${variable}" if used else f"sets ${variable}")
 
-    def propose_database(self) -> None:
-        """Provide $DATABASE_URL by a database of the fleet, if the user would otherwise have to set it."""
-        if command := self.withdraw_secret("DATABASE_URL"):
-            name = "postgres" if "service.db" in self.tables else "db"
-            self.use(name, "DATABASE_URL")
-            self.put(f"postgres.{name}", "replicas", 1, "with 3, the database outlasts the loss of a node")
-            other = f"To keep another database, remove it and `uses`, and run `{command}`"
-            self.guesses.append(f"[postgres.{name}] provides $DATABASE_URL. It needs PostgreSQL on the nodes. {other}.")
-
-    def append_command(self, key: str, command: str) -> None:
+    def append_command(self, key: str, command: str, *, is_first: bool = False) -> None:
         """Add a step to the application's `build` or `release` command."""
         steps = [str(step) for step in (self.get("application", key), command) if step]
+        if is_first:
+            steps.reverse()
         if len(steps) > 1:
-            steps = [
-                f"({step}\n)" if "#" in step else f"({step})" if re.search(r";|\|\||\bcd ", step) else step for step in steps
-            ]
+            steps = [f"({step}\n)" if "#" in step else f"({step})" if _NEEDS_SUBSHELL.search(step) else step for step in steps]
         purpose = "prepares the files that replicas start from" if key == "build" else "runs once, before any replica changes"
         self.put("application", key, " && ".join(steps), purpose)
 
     def render(self) -> str:
         """Return the file's text."""
-        lines = [_HEAD]
+        notes = [line for warning in self.warnings for line in _comment(f"Check: {warning}")]
+        notes += [line for step in self.steps for line in _comment(f"First run: {step}")]
+        lines = [_HEAD + "".join(f"{line}\n" for line in notes)]
         for header in sorted(self.tables, key=lambda each: each.partition(".")[0]):
-            lines.append(f"[{header}]")
+            lines += [f"[{header}]", *_comment(self.remarks.get(header, ""))]
             for key, (value, comment) in self.tables[header].items():
-                remark = " ".join("".join(each if each.isprintable() else " " for each in comment).split())
-                lines.append(f"{key} = {_toml(value)}" + (remark and f"    # {remark}"))
+                lines.append(f"{key} = {_toml(value)}" + (comment and f"    # {_one_line(comment)}"))
             lines.append("")
         return "\n".join(lines)
+
+
+def _one_line(text: str) -> str:
+    return " ".join("".join(each if each.isprintable() else " " for each in text).split())
+
+
+def _comment(text: str) -> list[str]:
+    return textwrap.wrap(_one_line(text), 120, initial_indent="# ", subsequent_indent="#   ", break_on_hyphens=False)
 
 
 def _toml(value: Value) -> str:

@@ -1,14 +1,16 @@
-"""Guesses the commands of a project that has no Procfile, and what a Django project needs besides."""
+"""Guesses the commands of a Python project that has no Procfile, and builds Django's static files."""
 
 from __future__ import annotations
 
 import posixpath
 import re
 import shlex
+from collections.abc import Iterable
 from typing import Final
 
 from loggos.fleet.code.requirements import application_source
 from loggos.fleet.init.draft import WEB, Draft
+from loggos.fleet.init.ports import SERVES, listening
 from loggos.fleet.init.project import Project, module_name
 from loggos.fleet.workloads import RELEASE
 
@@ -17,14 +19,24 @@ _ASGI_SERVERS: Final = {
     "uvicorn": "uvicorn",
     "fastapi[standard]": "uvicorn",
     "fastapi[all]": "uvicorn",
+    "fastapi[standard-no-fastapi-cloud-cli]": "uvicorn",
+    "litestar[standard]": "uvicorn",
     "daphne": "daphne",
     "channels[daphne]": "daphne",
     "hypercorn": "hypercorn",
     "granian": "granian --interface asgi",
 }
 _INSTANCE: Final = r"^(\w+)(?: *:[^=\n]+)? *= *(?:\w+\.)?(?:{})\("
-_FACTORIES: Final = "create_app|make_app|get_app|create_application|get_application"
-_DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(default *= *)?["']?(?i:true|1)["']?[,)]).*"""
+_FACTORIES: Final = r"(?:create|make|get|init|build|start)_app(?:lication)?"
+_ENTRY: Final = re.compile(r"(?i)(^|/)\W*(\w+_)?(app|main|home|hello|index|server|[aw]sgi)\.py$")
+# What the entry point of each has, and its command.
+_DATA_APPLICATIONS: Final = {
+    "Streamlit": (r"^(import|from) streamlit\b", "streamlit run {} --server.headless true --server.fileWatcherType none"),
+    "Gradio": (r"\.launch\(", "GRADIO_SERVER_NAME=$LOGGOS_HOST GRADIO_SERVER_PORT=$PORT python {}"),
+    "Dash": (r"^\w+ *= *\w+\.server$|\.run(_server)?\(", "HOST=$LOGGOS_HOST PORT=$PORT python {}"),
+    "Panel": (r"\.servable\(", "panel serve {} --address $LOGGOS_HOST --port $PORT --allow-websocket-origin '*'"),
+    "Shiny": (r"^from shiny\b", "shiny run {} --host $LOGGOS_HOST --port $PORT"),
+}
 _SERVER_REQUIREMENTS: Final = "requirements-fleet.txt"
 
 
@@ -37,10 +49,16 @@ def _manage_path(project: Project) -> str:
     return next((path for path, _ in project.search("django") if posixpath.basename(path) == "manage.py"), "")
 
 
+def django_root(project: Project) -> str:
+    """Return the folder from which Django imports the project, if that is not the project's own."""
+    return posixpath.dirname(_manage_path(project)) or "src"
+
+
 def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
     """Return the commands that a Procfile would have."""
-    root = posixpath.dirname(_manage_path(project)) or "src"
-    commands = _django(draft, project, root) if manage_command(project) else _other_web(draft, project)
+    commands = _django(draft, project, django_root(project)) if manage_command(project) else _other_web(draft, project)
+    commands = commands or _data_application(draft, project)
+    root = str(draft.get("defaults.env", "PYTHONPATH")) or django_root(project)
     for path, found in project.search(_INSTANCE.format("Celery")):
         celery = f"celery --app {module_name(path, root)}:{found[1]}"
         commands["worker"] = f"{celery} worker"
@@ -52,11 +70,52 @@ def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
         draft.add_variable("PYTHONPATH", root, "where the project's modules are")
     if not commands and project.scripts:
         script, *others = project.scripts
-        commands[WEB if project.reads("PORT") else "main"] = shlex.quote(script)
+        commands[WEB if project.mentions(r"""["']PORT["']""") else "main"] = shlex.quote(script)
         rest = f" The others are left out: {', '.join(others)}." if others else ""
         draft.guesses.append(f"The script {script} of pyproject.toml keeps running. If it ends, make it a [task.NAME].{rest}")
     _warn_of_daemons(draft, project)
-    return commands
+    return commands or _script(draft, project)
+
+
+def _likeliest(paths: Iterable[str]) -> str:
+    """Return the likeliest entry point among some modules, or ""."""
+    return min(paths, key=lambda path: ("pages/" in path, not _ENTRY.search(path), path.count("/")), default="")
+
+
+def _data_application(draft: Draft, project: Project) -> dict[str, str]:
+    for name, (pattern, template) in _DATA_APPLICATIONS.items():
+        if path := _likeliest(each for each, _ in project.search(pattern) if project.requires(name.lower())):
+            draft.guesses.append(f"{path} is a {name} application.")
+            if name == "Dash" and (server := re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path])):
+                root = _import_root(draft, project, path)
+                program = _server(project, _WSGI_SERVERS) or _missing_server(draft, project, "gunicorn")
+                return {WEB: f"{program} {module_name(path, root)}:{server[1]}"}
+            command = template.format(shlex.quote(path))
+            is_fixed = template.endswith("python {}") and re.search(r"port *= *\d", project.modules[path])
+            return {WEB: listening(draft, project, command) if is_fixed else command}
+    return {}
+
+
+def _script(draft: Draft, project: Project) -> dict[str, str]:
+    """Return the command of a script that starts its own server."""
+    path = _likeliest(path for path, _ in project.search(SERVES))
+    if not path or not application_source(project.folder.resolve()):
+        return {}
+    draft.guesses.append(f"{path} starts a web server.")
+    return {WEB: listening(draft, project, f"python {shlex.quote(path)}")}
+
+
+def _import_root(draft: Draft, project: Project, path: str) -> str:
+    """Return the folder from which a module imports the project's others, and put it on Python's path."""
+    imported = re.findall(r"(?m)^\s*(?:from|import) (\w+)", project.modules[path])
+    folders = path.split("/")[:-1]
+    for prefix in ("".join(f"{each}/" for each in folders[:count]) for count in range(len(folders) + 1)):
+        starts = tuple(f"{prefix}{name}{end}" for name in imported for end in (".py", "/"))
+        if any(other.startswith(starts) for other in project.modules if other != path):
+            if prefix:
+                draft.add_variable("PYTHONPATH", prefix[:-1], "where the project's modules are")
+            return prefix[:-1]
+    return "src"
 
 
 def _warn_of_daemons(draft: Draft, project: Project) -> None:
@@ -73,11 +132,11 @@ def _server(project: Project, servers: dict[str, str]) -> str:
 def _missing_server(draft: Draft, project: Project, server: str) -> str:
     """Require a server besides the project's requirements. Only its own tool can add one to a lock."""
     package = "uvicorn[standard]" if server == "uvicorn" else server  # The extra provides WebSockets.
-    source = application_source(project.folder)
+    source = application_source(project.folder.resolve())
     if source is None or source.suffix != ".txt":
         draft.warnings.append(f"The requirements name no web server: add {package} to them before you apply.")
         return server
-    name = source.relative_to(project.folder).as_posix()
+    name = source.relative_to(project.folder.resolve()).as_posix()
     if not project.has(_SERVER_REQUIREMENTS):
         draft.files[_SERVER_REQUIREMENTS] = f"-r {name}\n{package}\n"
     draft.put("defaults", "requirements", _SERVER_REQUIREMENTS, f"{name} and {package}")
@@ -112,11 +171,12 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
     for classes, servers, usual in kinds:
         if not any(project.search(rf"\b({classes})\(")):
             continue
-        instances = sorted(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}")), key=lambda each: each[1][1] != "app")
+        instances = list(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}")))
+        instances.sort(key=lambda each: (each[1][1] != "app", not _ENTRY.search(each[0])))
         for path, found in instances or project.search(rf"^def ({_FACTORIES})\("):
             server = _server(project, servers) or _missing_server(draft, project, usual)
             server += _socket_options(project) if server == "gunicorn" else ""
-            target = f"{module_name(path)}:{found[1]}"
+            target = f"{module_name(path, _import_root(draft, project, path))}:{found[1]}"
             called = {"uvicorn": f"--factory {target}", "waitress-serve": f"--call {target}"}.get(server, f"'{target}()'")
             draft.guesses.append(f"`{found[1]}` in {path} is the web application.")
             return {WEB: f"{server} {target if instances else called}", **_migrations(draft, project, target)}
@@ -126,8 +186,11 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
 def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
     if project.requires("flask-migrate") and project.has("migrations/env.py"):
         command = f"flask --app {target} db upgrade"
-    elif project.has("alembic.ini"):
-        command = "alembic upgrade head"
+    elif scripts := [name for name in project.named(r"pre_?start\.sh") if "alembic upgrade" in project.text(name)]:
+        command = f"PYTHONPATH=. bash -e {shlex.quote(scripts[0])}"
+    elif files := project.named(r"alembic\.ini"):
+        folder = posixpath.dirname(files[0])
+        command = f"cd {shlex.quote(folder)} && alembic upgrade head" if folder else "alembic upgrade head"
     else:
         return {}
     draft.guesses.append(f"Each release runs the migrations, with `{command}`.")
@@ -135,7 +198,12 @@ def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
 
 
 def add_static_files(draft: Draft, project: Project) -> None:
-    """Collect Django's static files in the build, as Heroku's buildpack does."""
+    """Collect Django's static files in the build, as Heroku's buildpack does, and give django-storages a bucket."""
+    if project.mentions(r"storages\.backends\.s3"):
+        bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
+        draft.put("defaults", "bucket", bucket, "sets the AWS_* variables; remove it to keep another S3 server")
+        draft.provided |= {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}
+        draft.guesses.append(f"django-storages uses the bucket {bucket}. For links that browsers can open, add bucket_url.")
     if not manage_command(project) or draft.get("defaults.env", "DISABLE_COLLECTSTATIC"):
         return
     if any(project.search(r"\bSTATIC_ROOT\b|_heroku\.settings\(")):
@@ -146,30 +214,3 @@ def add_static_files(draft: Draft, project: Project) -> None:
             draft.guesses.append("The build runs django-compressor, because COMPRESS_OFFLINE is set.")
     else:
         draft.warnings.append("Django's settings have no STATIC_ROOT, so no static files are collected.")
-
-
-def add_settings(draft: Draft, project: Project) -> None:
-    """Provide the usual variables that the code reads, and warn of settings that will not work."""
-    for name in project.reads(r"(?:DJANGO_|FLASK_)?SECRET_KEY"):
-        draft.add_secret(name, is_generated=True)
-    for name in project.reads("DATABASE_URL|REDIS_URL|CELERY_BROKER_URL"):
-        draft.add_secret(name)
-    if any(project.search(r"dj_database_url\.config\(|env\.db\(\)")):
-        draft.add_secret("DATABASE_URL")
-    if any(project.search(r"storages\.backends\.s3")):
-        bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
-        draft.put("defaults", "bucket", bucket, "sets the AWS_* variables; remove it to keep another S3 server")
-        draft.guesses.append(f"django-storages uses the bucket {bucket}. For links that browsers can open, add bucket_url.")
-    if any(project.search(r"backends\.sqlite3|sqlite:///")):
-        draft.warnings.append("The code can use SQLite. Each task has its own files and loses them, so use [postgres.NAME].")
-    for path, found in project.search(_DEBUG_BY_DEFAULT):
-        if manage_command(project) and not re.match("dev|local|test", posixpath.basename(path)):
-            draft.warnings.append(f"{path} has `{found[0]}`. Turn debug mode off for a public site: it shows code and settings.")
-    hosts = project.reads(r"\w*ALLOWED_HOSTS")
-    for name in hosts:
-        draft.add_variable(name, draft.host, "the host of the route")
-    lists = list(project.search(r"\bALLOWED_HOSTS *= *\[([^\]]+)\]"))
-    allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
-    is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
-    if allowed and not hosts and not is_allowed:
-        draft.warnings.append(f"ALLOWED_HOSTS in {lists[0][0]} lacks {draft.host}: add it, or route one of {', '.join(allowed)}.")

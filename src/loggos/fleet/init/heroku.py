@@ -17,8 +17,7 @@ from loggos.fleet.secrets.variables import variable_problem
 _NOT_HANDLED: Final = {
     "Aptfile": "install its packages on every node",
     "apt-packages": "install its packages on every node",
-    "package.json": "install Node.js on every node and add its steps to `build`, or upload the built assets",
-    ".buildpacks": "only the Python requirements are installed",
+    ".buildpacks": "install what they provide on every node",
     "heroku.yml": "build the image, and name it with `image`",
     "nginx.conf.sigil": "the proxy has its settings in [proxy]",
     "CHECKS": "set `ready` to the path that it checks",
@@ -157,7 +156,7 @@ def warn_of_the_rest(draft: Draft, project: Project, manifest: AppJson) -> None:
     """Name what the project has for Heroku or Dokku, and the fleet does not use."""
     draft.warnings += [f"{name} is not handled: {advice}." for name, advice in _NOT_HANDLED.items() if project.has(name)]
     for buildpack in manifest.buildpacks:
-        if "python" not in (url := buildpack.get("url", "")):
+        if not re.search(r"python|nodejs|\bgo\b", url := buildpack.get("url", "")):
             draft.warnings.append(f"The buildpack {url} is not run: install what it provides on every node.")
     first = manifest.scripts.postdeploy
     scripts = {

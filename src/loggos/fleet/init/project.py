@@ -1,29 +1,44 @@
-"""Reads a project's folder: its files, its Python modules and the names of its requirements."""
+"""Reads a project's folder: its files, the source code in one language, and the names of its requirements."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Any, Final, Literal
 
+from loggos.base.errors import InputError
 from loggos.fleet.code.folder import list_folder
 from loggos.fleet.code.requirements import toml_table
 from loggos.lib.tabular.text import read_small_text
 
+Language = Literal["python", "node", "go"]
 MODULES_MAX: Final = 2_000  # that are searched, from the top down; entry points and settings are near the top
-_NOT_DEPLOYED: Final = re.compile(r"(^|/)(tests?|docs?|examples?|migrations|node_modules)/|(^|/)(test_\w*|tests|conftest)\.py")
-# os.environ, django-environ, python-decouple, and a project's own functions such as env_bool
-_READER: Final = r"(?:env\w*(?:\.\w+)?[(\[]|(?<!\.)config(?:\.\w+)?[(\[]|\.config\()"
-_REQUIREMENT_FILES: Final = ("requirements.txt", "requirements/*.txt", "pyproject.toml", "Pipfile", "setup.py", "setup.cfg")
+MODULE_BYTES_MAX: Final = 256 << 10  # A larger one is generated.
+_SOURCES: Final = {"python": r".*\.py", "node": r".*\.([cm]?[jt]sx?|vue|svelte|astro|prisma)|bin/www", "go": r".*\.go"}
+_NOT_DEPLOYED: Final = re.compile(
+    r"(^|/)(_*tests?_*|spec|e2e|cypress|docs?|_?examples?|migrations|vendor|\.\w+)/"
+    r"|(^|/)(test_\w*|tests|conftest)\.py|_test\.go|\.(test|spec|min|d)\.\w+$|(playwright|cypress|jest)\.config"
+)
+_BROWSER_CODE: Final = re.compile(r"(^|/)(public|static|dist|build)/")
+_REQUIREMENT_FILES: Final = (
+    "requirements.txt",
+    "requirements-prod.txt",
+    "requirements/*.txt",
+    "pyproject.toml",
+    "Pipfile",
+    "setup.*",
+)
 
 
 class Project:
     """A folder. Reading a file that is not text, or not valid in its format, raises InputError."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, language: Language = "python") -> None:
         self.folder = folder
+        self.language = language
 
     def has(self, name: str) -> bool:
         """Return whether the file exists."""
@@ -33,36 +48,70 @@ class Project:
         """Return a file's text, or "" if it does not exist."""
         return read_small_text(self.folder / name) if self.has(name) else ""
 
+    def texts(self, *patterns: str) -> str:
+        """Return the text of all files that match a glob pattern."""
+        paths = [path for pattern in patterns for path in sorted(self.folder.glob(pattern)) if path.is_file()]
+        return "\n".join(map(read_small_text, paths))
+
     @cached_property
     def scripts(self) -> list[str]:
         """The commands that pyproject.toml declares."""
         return list(toml_table(self.folder / "pyproject.toml", "project", "scripts"))
 
     @cached_property
+    def package(self) -> dict[str, Any]:
+        """The content of package.json."""
+        try:
+            return dict(json.loads(self.text("package.json").strip() or "{}"))
+        except (ValueError, TypeError, RecursionError) as error:
+            raise InputError(f"{self.folder / 'package.json'} cannot be read: {error}; correct it") from None
+
+    def package_table(self, key: str) -> dict[str, str]:
+        """Return an object of package.json, such as "scripts"."""
+        table = self.package.get(key)
+        return {name: str(value) for name, value in table.items()} if isinstance(table, dict) else {}
+
+    @cached_property
+    def files(self) -> list[str]:
+        """The paths that would be uploaded, without tests and documentation. The shallowest are first."""
+        members = list_folder(self.folder, is_left_out=lambda path: path.name == "node_modules")
+        names = [each.name for each in members if each.size_bytes <= MODULE_BYTES_MAX and each.source.is_file()]
+        return sorted((name for name in names if not _NOT_DEPLOYED.search(name)), key=lambda name: (name.count("/"), name))
+
+    def named(self, pattern: str) -> list[str]:
+        """Return those of `files` whose last components match."""
+        return [name for name in self.files if re.search(rf"(^|/)({pattern})$", name)]
+
+    @cached_property
     def modules(self) -> dict[str, str]:
-        """The text of the Python files that would be uploaded, without comment lines, by path. The shallowest are first."""
-        members = [each for each in list_folder(self.folder) if each.name.endswith(".py") and not _NOT_DEPLOYED.search(each.name)]
-        members.sort(key=lambda each: (each.name.count("/"), each.name))
-        return {
-            each.name: re.sub(r"(?m)^[ \t]*#.*", "", each.source.read_text("utf-8-sig", "replace"))
-            for each in members[:MODULES_MAX]
-            if each.source.is_file()
-        }
+        """The text of the source files among `files`, without comment lines, by path."""
+        names = [name for name in self.files if re.fullmatch(_SOURCES[self.language], name)]
+        if self.language == "node":
+            names = [name for name in names if not _BROWSER_CODE.search(name)]
+        comment = re.compile(r"(?m)^[ \t]*#.*" if self.language == "python" else r"(?m)^[ \t]*(//(?!go:)|/?\* ).*")
+        return {name: comment.sub("", (self.folder / name).read_text("utf-8-sig", "replace")) for name in names[:MODULES_MAX]}
 
     def search(self, pattern: str) -> Iterator[tuple[str, re.Match[str]]]:
         """Yield each match in the modules, with its module's path."""
         for path, text in self.modules.items():
             yield from ((path, found) for found in re.finditer(pattern, text, re.MULTILINE))
 
-    def reads(self, pattern: str) -> list[str]:
-        """Return the environment variables that the code reads, and whose names match."""
-        return [found[1] for _, found in self.search(rf"""{_READER}\s*["']({pattern})["']""")]
+    def mentions(self, pattern: str) -> str:
+        """Return the first module that has a match, or ""."""
+        return next((path for path, _ in self.search(pattern)), "")
 
-    def requires(self, package: str) -> bool:
-        """Return whether a list of requirements names the package."""
-        paths = [path for pattern in _REQUIREMENT_FILES for path in self.folder.glob(pattern) if path.is_file()]
-        named = re.compile(rf"""(?im)^(?:[^#\n]*["'])?[ \t]*{re.escape(package)}(?![\w.-])""")
-        return any(named.search(read_small_text(path).replace("_", "-")) for path in paths)
+    @cached_property
+    def _requirements(self) -> str:
+        return self.text("go.mod") if self.language == "go" else self.texts(*_REQUIREMENT_FILES).replace("_", "-")
+
+    def requires(self, *packages: str) -> bool:
+        """Return whether a list of requirements names one of the packages."""
+        if self.language == "node":
+            return any(name in self.package_table(key) for name in packages for key in ("dependencies", "devDependencies"))
+        names = "|".join(map(re.escape, packages))
+        if self.language == "go":
+            return re.search(rf"(?m)/({names})(/v\d+)? v\S+$", self._requirements) is not None
+        return re.search(rf"""(?im)^(?:[^#\n]*["'])?[ \t]*({names})(?![\w.-])""", self._requirements) is not None
 
 
 def module_name(path: str, root: str = "src") -> str:

@@ -1,0 +1,54 @@
+"""Finds out how a program that starts its own server learns its port."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from loggos.fleet.init.draft import PROXY_PORT, WEB, Draft
+from loggos.fleet.init.project import Project
+from loggos.fleet.init.variables import read_variables
+
+SERVES: Final = (
+    r"\.listen\(|createServer\(|\bserve\(\{|ListenAndServe|\.(Run|Start|Listen)\((\)|\"[\w.]*:|\w*([aA]ddr|[pP]ort))"
+    r"|\b(run_app|ui\.run|uvicorn\.run|serve_forever|app\.run|app\.run_server)\(|^serve\("
+)
+_OWN: Final = r"(?:\w+_)?(?:HTTP|SERVER|APP|API|WEB|LISTEN|BACKEND)_"
+_FLAG: Final = (
+    r"""(?:flag\.(String|Int|Uint)(?:Var)?\((?:&[\w.]+, *)?"|add_argument\(["']-(?=-))(-?(?:port|addr|listen|http|bind)[\w-]*)"""
+)
+_FIXED: Final = (
+    r"""(?:listen|Listen\w*|Run|Start)\(\s*["']?(?:[\w.]*:)?(\d{2,5})\b""",
+    r"""(?:Addr|addr)\w*\s*(?::=|=|:)\s*"[\w.]*:(\d{2,5})\"""",
+    r"""(?i)\b(?:server_?|http_?|default_?)?port\s*(?::=|=|:)\s*["']?:?(?!5432|6379|3306|587|465|25\b)(\d{2,5})\b""",
+)
+_LOOPBACK: Final = r"""(?:listen|Listen\w*|Run|Start|Addr:|run)\(?[^\n=(]{0,40}=? *["'](?:localhost|127\.0\.0\.1)[:"']"""
+
+
+def listening(draft: Draft, project: Project, command: str) -> str:
+    """Return the command with what passes $PORT to it. A port that is fixed in the code goes into the draft instead."""
+    variables = read_variables(project)
+    if path := project.mentions(_LOOPBACK):
+        draft.warnings.append(f"{path} seems to listen only on localhost. On several machines, it must listen on 0.0.0.0.")
+    command = f"HOST=$LOGGOS_HOST {command}" if "HOST" in variables else command
+    if "PORT" in variables or (project.requires("gin") and project.mentions(r"\.Run\(\)")):  # Gin reads it.
+        return command
+    for name in variables:
+        if re.fullmatch(f"{_OWN}PORT", name):
+            return f"{name}=$PORT {command}"
+        if re.fullmatch(f"({_OWN})?ADDR(ESS)?", name):
+            return f"{name}=$LOGGOS_HOST:$PORT {command}"
+    for _, found in project.search(_FLAG):
+        is_number = "port" in found[2] and not re.match(r'", *":', found.string[found.end() :])
+        return f"{command} -{found[2]} {'' if is_number else '$LOGGOS_HOST:'}$PORT"
+    settings = project.texts("config.y*ml", "config.toml", "config/config.*ml", "configs/config.*ml")
+    ports = [(path, int(found[1])) for pattern in _FIXED for path, found in project.search(pattern)]
+    ports += [("its configuration", int(port)) for port in re.findall(_FIXED[-1], settings)]
+    for path, port in (each for each in ports if 0 < each[1] < 65536):
+        draft.put(f"service.{WEB}", "port", port, f"fixed in {path}")
+        cost = "the proxy has that port by default" if port == PROXY_PORT else "so a node can run only one replica at a time"
+        cost = "only root may listen there" if port < 1024 else cost
+        draft.warnings.append(f"The port {port} is fixed in {path}, and {cost}. Make it listen on $PORT, and remove `port`.")
+        return command
+    draft.warnings.append(f"Cannot tell on which port {WEB} listens. Make it listen on $PORT, or set `port`.")
+    return command

@@ -1,0 +1,105 @@
+"""Decides which variables get a value and which a secret, and warns of Django's settings that will not work."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+
+from loggos.fleet.init.draft import Draft
+from loggos.fleet.init.frameworks import django_root, manage_command
+from loggos.fleet.init.project import Project, module_name
+from loggos.fleet.init.variables import FOR_DEVELOPERS, Variable
+from loggos.fleet.secrets.variables import variable_problem
+
+# Any random value will do for these. Others, such as STRIPE_SECRET_KEY, come from elsewhere.
+_SIGNING_KEY: Final = re.compile(
+    r"((DJANGO|FLASK|APP|JWT|SESSION|COOKIE|CSRF|(NEXT|BETTER_)?AUTH|ACCESS|REFRESH|TOKEN|SECURITY)_)*(SECRET(_?KEY)?|SIGNING_KEY)"
+    r"|SECURITY_PASSWORD_SALT|(JWT|SESSION)_KEY"
+)
+_USERS_OWN: Final = re.compile(r"SECRET|CREDENTIAL|(PASS|PASSWORD|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$")
+_PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
+_OWN_ADDRESS: Final = re.compile(r"(SITE|BASE|APP|PUBLIC|FRONTEND|CLIENT|NEXTAUTH)_(URL|ROOT|HOST|ORIGIN)|ORIGIN")
+_DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(default *= *)?["']?(?i:true|1)["']?[,)]).*"""
+
+
+def add_settings(draft: Draft, project: Project, variables: dict[str, Variable], examples: dict[str, str]) -> None:
+    """Provide or ask for the variables that the code needs. `examples` are the values in files such as .env.example."""
+    if manage_command(project):
+        _choose_django_settings(draft, project)
+    for name, variable in variables.items():
+        if variable_problem(name) or name == "HOST" or draft.has_variable(name):
+            continue
+        example = examples.get(name)
+        is_needed = variable.is_required or (variable.default is None and example is not None)
+        if _SIGNING_KEY.fullmatch(name.upper().removeprefix(variable.prefix.upper())):
+            draft.add_secret(name, is_generated=True)
+        elif (value := _usual_value(draft, variable, is_needed)) is not None:
+            draft.add_variable(name, json.dumps([value]) if variable.is_json else value)
+        elif is_needed and example and not _USERS_OWN.search(name) and not _PLACEHOLDER.search(example):
+            if variable.is_required or example.lower() not in ("true", "1"):  # An example often turns on aids for development.
+                draft.add_variable(name, example, "from the project's example")
+        elif variable.is_required:
+            draft.add_secret(name)
+        elif is_needed or (variable.default is None and re.search("API_KEY$|BOT_TOKEN$", name)):
+            draft.open_variables.append(name)
+    if path := project.mentions(r"\bst\.secrets\b"):
+        draft.warnings.append(f"{path} reads st.secrets, which needs .streamlit/secrets.toml. Make it read os.environ instead.")
+    if manage_command(project):
+        _check_django(draft, project, variables)
+
+
+def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | None:
+    name = variable.name.upper().removeprefix(variable.prefix.upper())
+    is_local = "//localhost" in (variable.default or "")
+    if name.endswith("ALLOWED_HOSTS"):
+        return draft.host
+    if name.endswith("TRUSTED_ORIGINS") or (is_needed and re.search("(CORS|ALLOWED)_ORIGINS?$", name)):
+        return draft.origin
+    if _OWN_ADDRESS.fullmatch(name) and (is_local or (is_needed and name != "BASE_URL")):
+        return draft.origin
+    if name.endswith("SSL_REDIRECT") and draft.is_local:
+        return "False"
+    if not variable.is_required:
+        return None
+    usual = {r"(\w+_)?DEBUG": "0", "(PROJECT|APP)_NAME": draft.name, "(APP_)?ENV(IRONMENT)?": "production"}
+    return next((value for pattern, value in usual.items() if re.fullmatch(pattern, name)), None)
+
+
+def _choose_django_settings(draft: Draft, project: Project) -> None:
+    """Name the settings for production, because manage.py usually takes those for development."""
+    for path in project.named(r"settings/prod(uction)?\.py|prod(uction)?_settings\.py|settings_prod(uction)?\.py")[:1]:
+        module = module_name(path, django_root(project))
+        keys = {found[1] for each, found in project.search(r"\b(SECRET_KEY|ALLOWED_HOSTS) *=") if not FOR_DEVELOPERS.search(each)}
+        if len(keys) == 2:
+            draft.add_variable("DJANGO_SETTINGS_MODULE", module)
+        else:
+            advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
+            draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
+
+
+def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    def settings(pattern: str) -> list[tuple[str, re.Match[str]]]:
+        return [(path, found) for path, found in project.search(pattern) if not FOR_DEVELOPERS.search(path)]
+
+    is_turned_off = draft.has_variable("DJANGO_SETTINGS_MODULE") and settings(r"^DEBUG *= *False")
+    debugging = [] if is_turned_off else settings(_DEBUG_BY_DEFAULT)
+    for path, found in debugging[:1]:
+        draft.warnings.append(f"{path} has `{found[0]}`. Turn debug mode off for a public site: it shows code and settings.")
+    for path, _ in settings(r"^SECURE_SSL_REDIRECT *= *True")[:1]:
+        draft.warnings.append(f"{path} redirects every request to HTTPS, so [proxy] needs a certificate.")
+    if not project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static"):
+        draft.warnings.append("Nothing seems to serve Django's static files: add WhiteNoise to the requirements and MIDDLEWARE.")
+    lists = settings(r"^ALLOWED_HOSTS\b[^=\n]*= *\[([^\]]*)\]")
+    allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
+    allowed = allowed or ([".localhost"] if debugging else [])  # as Django does
+    is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
+    if lists and not is_allowed and not any(name.endswith("ALLOWED_HOSTS") for name in variables):
+        draft.warnings.append(f"ALLOWED_HOSTS in {lists[0][0]} lacks {draft.host}, so each request gets 400: add it.")
+
+
+def default_host(project: Project, name: str) -> str:
+    """Return NAME.localhost, or localhost for a project whose settings allow only that."""
+    hosts = " ".join(found[0] for _, found in project.search(r"^.*ALLOWED_HOSTS\b[^=\n]*= *(\[[^\]]*\]|.*)"))
+    is_plain = re.search(r"""["']localhost["']""", hosts) and not re.search(r"""["'](\*|\.localhost|\w*HOSTS)["']""", hosts)
+    return "localhost" if is_plain else f"{name.replace('_', '-').strip('-')}.localhost"

@@ -1,0 +1,185 @@
+"""Gives a project the PostgreSQL and Redis that it expects, in the form that it expects, and looks after its local files."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from typing import Final
+
+from loggos.fleet.init.draft import WEB, Draft
+from loggos.fleet.init.project import Project
+from loggos.fleet.init.variables import FOR_DEVELOPERS, Variable
+
+_POSTGRES_DRIVERS: Final = (
+    "psycopg", "psycopg2", "psycopg2-binary", "asyncpg", "pg8000", "pg", "postgres", "pg-promise", "pq", "pgx", "pgdriver",
+)  # fmt: skip
+_OTHER_DATABASES: Final = {
+    "MySQL": ("mysqlclient", "pymysql", "mysql-connector-python", "aiomysql", "mariadb", "mysql", "mysql2"),
+    "MongoDB": ("pymongo", "motor", "beanie", "mongoengine", "flask-pymongo", "mongoose", "mongodb", "mongo-driver"),
+    "Oracle": ("oracledb",),
+}
+_REDIS_CLIENTS: Final = (
+    "redis", "valkey", "celery[redis]", "dramatiq[redis]", "rq", "django-rq", "django-redis", "channels-redis", "arq",
+    "ioredis", "bullmq", "go-redis",
+)  # fmt: skip
+_COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
+_DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_?"
+_URL: Final = re.compile(f"{_DATABASE}(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
+_PARTS: Final = {
+    "HOST": "HOST|HOSTNAME|SERVER", "PORT": "PORT", "USER": "USER|USERNAME", "PASSWORD": "PASS|PASSWORD|PWD",
+    "NAME": "NAME|DB|DATABASE", "TLS_MODE": "SSL_?MODE",
+}  # fmt: skip
+_SQLITE: Final = r"""backends\.sqlite3|sqlite(\+\w+)?:///|sqlite3?\.(connect|Open|Database)\(|["'](better-)?sqlite3?["']"""
+_SQLITE_FILE: Final = (
+    r"""["']NAME["']: *(?:str\(|os\.path\.join\()?BASE_DIR *[/,] *["']([\w.-]+)["']"""
+    r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
+)
+_SQLITE_VARIABLE: Final = re.compile(r"(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
+_VOLUME: Final = "$LOGGOS_VOLUME_DATA"
+
+
+def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
+    """Provide the variables of databases. `hints` are the values that the project gives them for development."""
+    compose = root.texts(*_COMPOSE_FILES) + project.texts(*_COMPOSE_FILES)
+    urls = [name for name in variables if _URL.fullmatch(name)]
+    urls += ["DATABASE_URL"] if draft.withdraw_secret("DATABASE_URL") and not urls else []
+    parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
+    has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
+    other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
+    sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
+    if (urls or "HOST" in parts.values()) and (has_driver or not (other or sqlite)):
+        name = "postgres" if "service.db" in draft.tables else "db"
+        written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
+        schemes = {url: _scheme(project, written.get(url) or (url in variables and variables[url].default) or "") for url in urls}
+        _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
+        _choose_engine(draft, project, variables)
+    elif sqlite:
+        _keep_sqlite(draft, project, sqlite, urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name)])
+    elif other:
+        draft.warnings.append(f"The project needs {other}, which Loggos does not run: run it yourself, and set its address.")
+        for name in [*urls, *(each for each in variables if re.fullmatch(r"MONGO\w*_UR[IL]", each))]:
+            draft.add_secret(name)
+    elif has_driver:
+        draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
+    _add_redis(draft, project, variables, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
+    uploads = project.mentions(r"^MEDIA_ROOT\b|\bUPLOADS?_(FOLDER|DIR)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile")
+    if uploads and not draft.get("defaults", "bucket"):
+        draft.warnings.append(
+            f"{uploads} keeps uploads on the local disk, which each restart empties: use `bucket` or `volumes`."
+        )
+
+
+def _scheme(project: Project, example: str) -> str:
+    """Return the scheme with which the code accepts a URL."""
+    rewrites = [found[0] for _, found in project.search(r"""replace\(\s*[^\n]*\s*["'](postgres[\w+]*|ql)(://)?["']""")]
+    if any(re.search(r"""\(\s*["'](postgres|://)["']|["']postgres://["'], *["']postgresql\+""", each) for each in rewrites):
+        return "postgres"  # The code repairs Heroku's URLs, in a way that spoils or misses any other.
+    if rewrites:
+        return "postgresql"
+    if project.requires("sqlalchemy", "sqlmodel", "flask-sqlalchemy"):
+        if named := re.match(r"postgresql\+\w+", example):
+            return named[0]
+        if project.requires("asyncpg") and project.mentions("create_async_engine|AsyncEngine"):
+            return "postgresql+asyncpg"
+        is_third = project.requires("psycopg") and not project.requires("psycopg2", "psycopg2-binary")
+        return "postgresql+psycopg" if is_third else "postgresql"
+    is_short = example.startswith("postgres:") or project.mentions(r"""["']postgres://""") or project.requires("tortoise-orm")
+    return "postgres" if is_short or project.language == "go" else "postgresql"
+
+
+def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, str], parts: dict[str, str]) -> None:
+    prefix = name.upper()
+    draft.use(name, "DATABASE_URL")
+    draft.remark(f"postgres.{name}", "With replicas = 3, the database outlasts the loss of a node.")
+    values = {variable: f"${{{prefix}_{part}}}" for variable, part in parts.items()}
+    for variable, scheme in schemes.items():
+        login = "${X_USER}:${X_PASSWORD}@${X_ADDRESS}/${X_NAME}".replace("X_", f"{prefix}_")
+        is_plain = scheme == "postgresql" and not project.requires("asyncpg")  # SQLAlchemy's asyncpg rejects sslmode.
+        values[variable] = f"${{{prefix}_URL}}" if is_plain else f"{scheme}://{login}"
+        if scheme == "postgres" and project.language == "node":  # Its drivers read only this URL's certificate.
+            values[variable] = f"${{{prefix}_URL}}"
+    for variable, value in values.items():
+        draft.provided.add(variable)
+        if value != f"${{{variable}}}" and (variable, value) != ("DATABASE_URL", f"${{{prefix}_URL}}"):
+            draft.add_variable(variable, value)
+    if any(value != f"${{{prefix}_URL}}" for value in values.values()):
+        draft.add_variable("PGSSLMODE", f"${{{prefix}_TLS_MODE}}", "a secured cluster requires TLS")
+        draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
+    other = "To keep another database, remove it and `uses`, and set these as secrets"
+    draft.guesses.append(f"[postgres.{name}] provides {', '.join(values)}. It needs PostgreSQL on the nodes. {other}.")
+    migrates = draft.get("application", "release") or project.mentions(r"(?i)migrat|create_all|create table|\.sync\(|synchronize")
+    if not migrates and (any(project.folder.glob("**/*.sql")) or project.language == "python"):
+        draft.warnings.append("Cannot tell what creates the database's tables. If a command does, make it the `release` command.")
+
+
+def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+    for name, variable in variables.items():
+        if re.fullmatch(r"DB|(\w+_)?(DB|DATABASE|SQL)_(ENGINE|TYPE|DRIVER|DIALECT)", name):
+            engine = "postgres" if project.mentions(r"""["']postgres["']""") else "postgresql"
+            is_module = "backends" in (variable.default or "") or project.mentions(rf"""ENGINE["']: *[\w.]+\(["']{name}""")
+            draft.add_variable(name, "django.db.backends.postgresql" if is_module else engine)
+        elif re.fullmatch(r"(\w+_)?(RUN_MIGRATIONS|AUTO_?MIGRATE)", name):
+            draft.add_variable(name, "true")
+
+
+def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str]) -> None:
+    """Put the file on a volume if its place is certain. Only the service has that file, so it runs the migrations itself."""
+    table = f"service.{WEB}"
+    found = re.search(_SQLITE_FILE, project.modules[path])
+    steps = []
+    for name in names:
+        schemes = {"python": f"sqlite{'+aiosqlite' * project.requires('aiosqlite')}:///", "node": "file:", "go": ""}
+        scheme = schemes[project.language] if _URL.fullmatch(name) else ""
+        steps.append(f"export {name}={scheme}{_VOLUME}/db.sqlite3")
+        draft.add_variable(name, f"{scheme}db.sqlite3", f"for the build; {WEB} has its own")
+    if not names and found and (file := _sqlite_path(project, path, found)):
+        kept = f"{_VOLUME}/{posixpath.basename(file)}"
+        steps = [f"mkdir -p {shlex.quote(folder)}"] if (folder := posixpath.dirname(file)) else []
+        steps += [f"(test -e {kept} || cp {shlex.quote(file)} {kept})"] if file in project.named(".*") else []
+        steps += [f"ln -sf {kept} {shlex.quote(file)}"]
+    if steps and table in draft.tables:
+        draft.put(table, "volumes", ["data"], "has the SQLite file")
+        advice = "It has one copy, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
+        draft.warnings.append(f"{path} uses SQLite, whose file is on a volume of {WEB}. {advice}.")
+    else:
+        advice = f'Add volumes = ["data"] and keep the file in {_VOLUME}, or use [postgres.NAME]'
+        draft.warnings.append(f"{path} uses SQLite, and each restart or release LOSES its data. {advice}.")
+    if table in draft.tables:
+        if release := draft.tables["application"].pop("release", None):
+            steps.append(f"({release[0]})" if "cd " in str(release[0]) else str(release[0]))
+            draft.put(table, "start_timeout", "5m", "the migrations run first")
+        draft.put(table, "command", " && ".join([*steps, str(draft.get(table, "command"))]))
+
+
+def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
+    if found[2]:
+        return f"instance/{found[2]}" * project.requires("flask-sqlalchemy") or found[2]  # where it puts a relative path
+    base = re.search(r"(?m)^BASE_DIR *=.*__file__.*", project.modules[path])
+    levels = len(re.findall(r"\.parent\b|dirname", base[0])) if base else 0
+    return "/".join([*path.split("/")[:-levels], found[1]]) if 0 < levels <= path.count("/") + 1 else ""
+
+
+def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], images: str) -> None:
+    """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
+    urls = [name for name in variables if re.fullmatch(r"(?!TEST)(\w+_)?REDIS\w*_(URL|URI|DSN)", name)]
+    is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
+    is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
+    queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]
+    if not is_needed or draft.get("defaults.env", "REDIS_URL") or "rabbitmq" in images:
+        for variable in queues:
+            draft.add_secret(variable)
+        queues = []
+    if not is_needed or draft.get("defaults.env", "REDIS_URL"):
+        return
+    name = "redis-server" if "service.redis" in draft.tables else "redis"
+    draft.use(name, "REDIS_URL")
+    draft.remark(f"redis.{name}", "With replicas = 3, Redis outlasts the loss of a node.")
+    draft.provided |= {"REDIS_URL", "REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD", "REDIS_USER"}
+    other = f"To keep another, remove it, also from `uses`, and run `loggos secret set REDIS_URL --app {draft.name}`"
+    draft.guesses.append(f"[redis.{name}] provides $REDIS_URL. It needs Redis or Valkey on the nodes. {other}.")
+    for variable in [*urls, *queues]:
+        draft.withdraw_secret(variable)
+        draft.add_variable(variable, "${REDIS_URL}")
+    if not (is_read or queues or variables.keys() >= {"REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD"}):
+        draft.warnings.append("The project uses Redis, but its code does not seem to read $REDIS_URL: make it connect there.")

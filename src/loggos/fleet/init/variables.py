@@ -1,0 +1,165 @@
+"""Finds the environment variables that a project's code reads, and the examples that it gives for them."""
+
+from __future__ import annotations
+
+import ast
+import io
+import re
+import warnings
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from dotenv.parser import parse_stream
+
+from loggos.fleet.init.project import Project
+from loggos.fleet.secrets.variables import is_variable
+
+FOR_DEVELOPERS: Final = re.compile(r"(^|/)(dev(elop(ment)?)?|local|test(ing)?|ci|staging)(_?settings|_base)?\.py$")
+EXAMPLE_FILES: Final = tuple(
+    name for word in ("example", "sample", "template", "dist") for name in (f".env?{word}", f"env.{word}", f"{word}.env")
+)
+_NAME: Final = r"([A-Z][A-Z0-9_]+)"
+# os.environ, django-environ, environs, python-decouple, Starlette, and a project's own functions such as env_bool
+_PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.|dj_database_url\.)?config(\.\w+)?", re.IGNORECASE)
+_RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")
+_IMPLIED_NAMES: Final = {"env.db": "DATABASE_URL", "env.db_url": "DATABASE_URL", "dj_database_url.config": "DATABASE_URL"}
+_FALLBACK: Final = r"""(?:["']\]?!? *(?:\|\||\?\?|,)|!? *(?:\|\||\?\?))\s*(?:["'`]([^"'`\n]*)|(?=\S))"""
+_PATTERNS: Final = {
+    "python": rf"""(?:env\w*(?:\.\w+)?[(\[]|(?<!\.)config(?:\.\w+)?[(\[])\s*["']{_NAME}(?=["'])""",
+    "node": rf"""(?:\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[cC]onfig\w*\.get\w*(?:<\w+>)?\(|^\s+(?=\w+: *(?:z|Joi)\b))["']?{_NAME}\b""",
+    "go": rf"""(?:(?:[eE]nv|viper\.)\w*(?:\.\w+)?\(|(?:env|envconfig|mapstructure):|^\s*(?="\w+":))"{_NAME}(?=[",])""",
+}
+
+
+class Variable(NamedTuple):
+    """A variable that the module `path` reads. `default` is None if there is none, and "" if it is not a literal."""
+
+    name: str
+    path: str
+    is_required: bool = False  # The code fails without it.
+    default: str | None = None
+    prefix: str = ""  # with which a class of settings begins all its names
+    is_json: bool = False
+
+
+def read_variables(project: Project) -> dict[str, Variable]:
+    """Return the variables by name. One is required if any place requires it."""
+    found = list(_python_variables(project)) if project.language == "python" else []
+    for path, match in project.search(f"{_PATTERNS[project.language]}({_FALLBACK})?"):  # also for a later Python's syntax
+        line = match.string[match.start() : match.end() + 200].partition("\n")[0]
+        is_demanded = re.search(r"\brequired\b|OrThrow|: *z\.", line) and not re.search(r"(?i)default|optional|false", line)
+        is_required = project.language != "python" and bool(is_demanded)
+        found.append(Variable(match[1], path, is_required, (match[3] or "") if match[2] else None))
+    for path, match in project.search(r"\{([^{}]{1,2000})\} *= *process\.env\b|import \{([^{}]+)\} from .\$env/static"):
+        found += [Variable(name, path, bool(match[2])) for name in re.findall(rf"(?<!: )\b{_NAME}\b", match[1] or match[2])]
+    variables: dict[str, Variable] = {}
+    for each in found:
+        known = variables.get(each.name)
+        if not FOR_DEVELOPERS.search(each.path) and (known is None or each.is_required > known.is_required):
+            variables[each.name] = each
+    return variables
+
+
+def read_examples(project: Project, *patterns: str) -> dict[str, str]:
+    """Return the variables of .env files, without the lines that are wrong."""
+    bindings = parse_stream(io.StringIO(project.texts(*patterns)))
+    return {each.key: each.value or "" for each in bindings if each.key and is_variable(each.key)}
+
+
+def _python_variables(project: Project) -> Iterator[Variable]:
+    trees = {}
+    for path, text in project.modules.items():
+        if re.search(r"(?i)env|config|settings", text) and not FOR_DEVELOPERS.search(path):
+            with warnings.catch_warnings(action="ignore"):
+                try:
+                    trees[path] = ast.parse(text)
+                except (SyntaxError, ValueError, RecursionError, MemoryError):
+                    continue
+    yield from _settings_fields(trees)
+    calls = [node for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.Call)]
+    schemes = [each for call in calls if _dotted(call.func).endswith("Env") for each in call.keywords]
+    defaults = {
+        each.arg: _literal(each.value.elts[-1]) for each in schemes if isinstance(each.value, ast.Tuple) and each.value.elts
+    }
+    for path, tree in trees.items():
+        has_library = not re.search(r"(?m)^def (env|config)\(", project.modules[path])
+        for node, is_certain in _walk(tree, is_certain=not re.search(r"(^|/)(scripts|commands)/", path)):
+            if variable := _read_at(node, path, has_library):
+                default = defaults.get(variable.name, variable.default)
+                yield variable._replace(is_required=variable.is_required and is_certain and default is None, default=default)
+
+
+def _walk(tree: ast.AST, *, is_certain: bool) -> Iterator[tuple[ast.AST, bool]]:
+    """Yield each node, and whether an import of the module always evaluates it."""
+    pending = [(tree, is_certain)]
+    while pending:
+        node, is_certain = pending.pop()
+        yield node, is_certain
+        is_branch = isinstance(
+            node, ast.If | ast.IfExp | ast.Try | ast.BoolOp | ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+        )
+        for child in reversed(list(ast.iter_child_nodes(node))):
+            pending.append((child, is_certain and (not is_branch or child is getattr(node, "test", None))))
+
+
+def _read_at(node: ast.AST, path: str, has_library: bool) -> Variable | None:
+    if isinstance(node, ast.Subscript) and _dotted(node.value).endswith("environ") and isinstance(node.ctx, ast.Load):
+        return Variable(_literal(node.slice), path, is_required=True) if is_variable(_literal(node.slice)) else None
+    if not isinstance(node, ast.Call) or not _PYTHON_READER.fullmatch(reader := _dotted(node.func)):
+        return None
+    name = _literal(node.args[0]) if node.args else _IMPLIED_NAMES.get(reader, "")
+    given = [*node.args[1:2], *(each.value for each in node.keywords if each.arg == "default")]
+    default = next((_literal(each) for each in given if _dotted(each) not in ("bool", "int", "str", "list")), None)
+    is_required = has_library and _RAISING_READER.fullmatch(reader) is not None
+    is_read = re.fullmatch(_NAME, name) and not reader.startswith("config.get")
+    return Variable(name, path, is_required, default) if is_read else None
+
+
+def _settings_fields(trees: dict[str, ast.Module]) -> Iterator[Variable]:
+    """Yield the fields of pydantic's BaseSettings and of its subclasses."""
+    pending = [(path, node) for path, tree in trees.items() for node in tree.body if isinstance(node, ast.ClassDef)]
+    options: dict[str, dict[str, str]] = {"BaseSettings": {}}
+    while ready := [(path, node) for path, node in pending if any(_base(each) in options for each in node.bases)]:
+        for path, node in ready:
+            pending.remove((path, node))
+            own = re.findall(r"""\b(env_prefix|case_sensitive)'? *[=:] *'?(\w*)""", ast.unparse(node))
+            inherited = {key: value for each in node.bases for key, value in options.get(_base(each), {}).items()}
+            options[node.name] = inherited | dict(own)
+            if not re.match("Test|Dev|Local", node.name):
+                fields = (_field(each, path, options[node.name]) for each in node.body if isinstance(each, ast.AnnAssign))
+                yield from (each for each in fields if each and is_variable(each.name))
+
+
+def _field(node: ast.AnnAssign, path: str, options: dict[str, str]) -> Variable | None:
+    name, annotation, value = _dotted(node.target), ast.unparse(node.annotation), node.value
+    if name.startswith(("_", "model_config")) or "ClassVar" in annotation or isinstance(value, ast.JoinedStr):
+        return None
+    calls = [each for each in ast.walk(node) if isinstance(each, ast.Call) and _base(each.func) == "Field"]
+    keywords = {each.arg: each.value for call in calls for each in call.keywords}
+    if value is None or value in calls:
+        given = [*(each for call in calls for each in call.args), *map(keywords.get, ("default", "default_factory"))]
+        value = next((each for each in given if each and getattr(each, "value", None) is not ...), None)
+    aliases = [each for key in ("validation_alias", "alias", "env") if key in keywords for each in ast.walk(keywords[key])]
+    alias = next(filter(None, map(_literal, aliases)), "")
+    prefix = "" if alias else options.get("env_prefix", "")
+    name = alias or prefix + name
+    is_json = re.search(r"(?i)\b(list|set|tuple)\b", annotation) is not None and "NoDecode" not in annotation
+    default = None if value is None else _literal(value)
+    is_required = value is None and not re.search(r"\bOptional\b|\bNone\b|Settings$|Config$", annotation)
+    return Variable(
+        name if options.get("case_sensitive") == "True" else name.upper(), path, is_required, default, prefix, is_json
+    )
+
+
+def _dotted(node: ast.AST) -> str:
+    if isinstance(node, ast.Attribute):
+        return f"{node.value.id if isinstance(node.value, ast.Name) else _dotted(node.value) or '?'}.{node.attr}"
+    return node.id if isinstance(node, ast.Name) else ""
+
+
+def _base(node: ast.AST) -> str:
+    return _dotted(node).rpartition(".")[2]
+
+
+def _literal(node: ast.AST) -> str:
+    return str(node.value) if isinstance(node, ast.Constant) and node.value is not None else ""
