@@ -122,6 +122,8 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
     elif project.language == "go":
         commands = go.add_go(draft, project, commands)
     elif commands := commands or frameworks.guess_processes(draft, project):
+        if project.has("Procfile"):
+            commands |= frameworks.missing_migrations(draft, project, commands)
         _add_extras(draft, project)
         _add_hook(draft, project, "bin/pre_compile")
         frameworks.add_static_files(draft, project)

@@ -183,6 +183,18 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
     return {}
 
 
+def missing_migrations(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
+    """Return a release command for a Procfile that leaves the migrations to the user, since the database starts empty."""
+    scripts = project.texts("app.json", "bin/post_compile", *re.findall(r"\b\w[\w/-]*\.sh\b", str(commands)))
+    if RELEASE in commands or re.search(r"migrate|upgrade|flask deploy", " ".join([scripts, *commands.values()])):
+        return {}
+    if manage_command(project):
+        draft.guesses.append("The Procfile has no `release`, so one is added that runs Django's migrations.")
+        return {RELEASE: f"{manage_command(project)} migrate --noinput"}
+    target = re.search(r"""\b[a-z_][\w.]*:[a-z_]\w*""", commands.get(WEB, ""))
+    return _migrations(draft, project, target[0]) if target else {}
+
+
 def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
     if project.requires("flask-migrate") and project.has("migrations/env.py"):
         command = f"flask --app {target} db upgrade"

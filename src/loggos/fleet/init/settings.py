@@ -41,6 +41,7 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
                 draft.add_variable(name, example, "from the project's example")
         elif variable.is_required:
             draft.add_secret(name)
+            draft.guesses.append(f"{variable.path} requires {name}, whose value only you know.")
         elif is_needed or (variable.default is None and re.search("API_KEY$|BOT_TOKEN$", name)):
             draft.open_variables.append(name)
     if path := project.mentions(r"\bst\.secrets\b"):
@@ -63,6 +64,7 @@ def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | Non
     if not variable.is_required:
         return None
     usual = {r"(\w+_)?DEBUG": "0", "(PROJECT|APP)_NAME": draft.name, "(APP_)?ENV(IRONMENT)?": "production"}
+    usual["(JWT_)?ALGORITHM"] = "HS256"  # the one that takes a generated key
     return next((value for pattern, value in usual.items() if re.fullmatch(pattern, name)), None)
 
 

@@ -33,7 +33,8 @@ _PARTS: Final = {
 _SQLITE: Final = r"""backends\.sqlite3|sqlite(\+\w+)?:///|sqlite3?\.(connect|Open|Database)\(|["'](better-)?sqlite3?["']"""
 _SQLITE_FILE: Final = (
     r"""["']NAME["']: *(?:str\(|os\.path\.join\()?BASE_DIR *[/,] *["']([\w.-]+)["']"""
-    r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
+    r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])"""
+    r"""(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
 )
 _SQLITE_VARIABLE: Final = re.compile(r"(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
 _VOLUME: Final = "$LOGGOS_VOLUME_DATA"
@@ -162,7 +163,7 @@ def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
 
 def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], images: str) -> None:
     """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
-    urls = [name for name in variables if re.fullmatch(r"(?!TEST)(\w+_)?REDIS\w*_(URL|URI|DSN)", name)]
+    urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN)", name)]
     is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
     is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
     queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]
