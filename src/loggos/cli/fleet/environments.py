@@ -52,7 +52,7 @@ def promote(
         specs = promoted_specs(api, source, found, target, warn, is_dry_run=dry_run)
         if not options.as_json:
             commit = f" ({found.commit.short} {found.commit.subject})" if found.commit else ""
-            print(text.wrapped(f"{target.application} gets release {found.number} of {name}{commit}"))
+            print(text.wrapped(f"Promoting release {found.number} of {name}{commit} to {target.application}"))
         claim = {"promoted": (name, found.number), "may_replace": replace}
         release_file(api, target, specs, claim, options, is_dry_run=dry_run)
 

@@ -42,7 +42,7 @@ def _done_release(context: Agent, call: Call, application: str, number: int) -> 
     require(context.access, call, FleetRight.DEPLOY, prefix_of(application))
     row = context.machine.applications.get(application)
     if row is None or row.is_removed:
-        raise ApiError(f"there is no application {application[:80]!r}: deploy it with `loggos fleet apply`", 404)
+        raise ApiError(f"there is no application {application[:80]!r}: deploy it with `loggos fleet apply --env`", 404)
     release = context.machine.releases.get((application, number or row.good))
     if release is None or release.state is not ReleaseState.DONE:
         wanted = f"release {number}" if number else "release"

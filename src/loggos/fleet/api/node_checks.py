@@ -79,7 +79,8 @@ class NodeChecks:
         submission: Submission = await route.handler(call, arguments)
         replaces_proxy = any(built_in(each.name).serves_routes and each.action == "updated" for each in submission.workloads)
         unknown = [] if submission.refusals else reference_warnings(agent.machine, arguments.specs)
-        return replace(submission, warnings=(*_warnings(specs, runner, "" if replaces_proxy else proxy), *unknown))
+        older = _warnings(specs, runner, "" if replaces_proxy else proxy)
+        return replace(submission, warnings=(*submission.warnings, *older, *unknown))
 
 
 def _older(process: str, nodes: Sequence[int]) -> str:

@@ -76,7 +76,7 @@ def read_variant(root: Section, base: str, choice: Choice) -> Variant:
         raise InputError(f'{root.file}: only an application has environments and previews: add [application] with name = "shop"')
     if name not in known and not (choice.branch and name == PREVIEW):
         advice = f"it has {', '.join(known)}" if known else "add a table such as [env.staging]"
-        raise InputError(f"{root.file} has no environment {shown(name)}: {advice}, or leave the option out for {base} itself")
+        raise InputError(f"{root.file} has no environment {shown(name)}: {advice}. For {base} itself, name none")
     if choice.branch and name in ("prod", "production"):
         raise InputError(f"a preview gets the secrets of its environment, so that cannot be {name}: choose another with --env")
     table = root.table("env").table(name)
