@@ -103,8 +103,8 @@ def create(
 ) -> None:
     """Back up the running cluster.
 
-    The backup holds everything that was acknowledged before it began. It stores only what the earlier backups at URL lack.
-    If a database or volume cannot be saved, the rest is stored, and the exit code is 1.
+    The backup holds everything that was acknowledged before it began, except the logs of tasks. It stores only what the
+    earlier backups at URL lack. If a database or volume cannot be saved, the rest is stored, and the exit code is 1.
 
     Example: loggos backup create /mnt/backups/loggos
     """
@@ -131,7 +131,7 @@ def create(
         totals = {"read_bytes": read_bytes, "stored_bytes": stored_bytes, "databases": protection_keys(databases)}
         print(json.dumps({**_summary(manifest), **totals, "is_encrypted": repository.has_passphrase}))
     details = f", of which {format_size(stored_bytes)} had to be stored.{' It is encrypted.' * repository.has_passphrase}"
-    conclude(manifest.outcome, as_json, details)
+    conclude(manifest.outcome, as_json, details + " It holds no logs of applications." * session.begun.omits_logs)
 
 
 @backup_app.command()

@@ -80,6 +80,7 @@ class Begun(msgspec.Struct, frozen=True):
     leaders: list[int]
     offline: list[str]
     offers_keys: bool = False  # whether this client may call backup/keys
+    omits_logs: bool = False  # whether the cluster has topics with applications' logs
 
 
 class DataRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="read"):

@@ -223,6 +223,7 @@ class BackupsNodeService(NodeService, BaseLogListener):
             partitions=len(topics.partitions) - sum(logs.values()),
             leaders=[broker.node for broker in topics.brokers if topics.led_by.count(broker.node)],
             offline=list(islice(offline, OFFLINE_NAMED_MAX)),
+            omits_logs=bool(logs),
         )
 
     async def _save(self, copy: _StateCopy) -> Begun:
