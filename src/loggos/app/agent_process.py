@@ -37,6 +37,8 @@ from loggos.fleet.api.sessions import SessionApi
 from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.code.toolchains import program_folders
 from loggos.fleet.config import API, fleet_section
+from loggos.fleet.logs.api import LogSearchApi
+from loggos.fleet.logs.node_logs import NodeLogs
 from loggos.fleet.managed.interface import Host
 from loggos.fleet.managed.launch import complete_launch
 from loggos.fleet.managed.rotation import Rotations
@@ -135,6 +137,7 @@ class AgentProcess(NodeChild):
         runner = cast(RunnerClient, agent.runner)
         if self.section.runner == "external":  # only such a runner can have accounts
             agent.env.spawner.spawn(sweep_accounts(agent, runner), "account sweeper")
+        self.log_search = LogSearchApi(agent, self.node_logs)
         sessions = SessionApi(agent, runner.exchange)
         endpoints = next(component for component in components if isinstance(component, Endpoints))
         history = history_components(agent, self.private_directory, endpoints.collect_traffic, self.code_store)
@@ -154,7 +157,7 @@ class AgentProcess(NodeChild):
         upgrades = UpgradeApi(agent, self._database_archives)
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         agent.env.spawner.spawn(keep_instances_informed(self._host), "Redis instances")
-        others = [certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
+        others = [self.log_search, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
         return [*history, *databases, upgrades, *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
@@ -181,8 +184,10 @@ class AgentProcess(NodeChild):
         bucket = BucketStep(agent, self.code_store, credentials, trusted_cas)
         code = CodeStep(agent, self.code_store, exchange=ArtifactExchange(agent, self.code_store, self.private_directory))
         agent.env.spawner.spawn(keep_removing_caches(agent), "cache sweeper")
+        self.node_logs = NodeLogs(agent, cast(RunnerClient, agent.runner))
         connections = (bucket, addresses.provide, partial(complete_launch, host))
-        return [renewal.record, code, images, *secrets, credentials.admit, *connections, *volumes, expand_variables]
+        first = (renewal.record, self.node_logs.label)
+        return [*first, code, images, *secrets, credentials.admit, *connections, *volumes, expand_variables]
 
     async def open_api(self, agent: Agent, routes: Routes) -> str:
         """Serve the fleet's API, and return its address."""

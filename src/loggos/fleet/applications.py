@@ -94,6 +94,8 @@ class Application(Record, frozen=True):
     resumed_by: int = 0  # the first release after a stop, until one is done or reverts. Till then, workloads may be left stopped
     environment: Environment | None = None
     maintenance: Maintenance | None = None
+    first_task: int = 0  # lower ids belonged to a removed application of this name; 0 if it was created below level 7
+    created_wall_ms: int = 0  # likewise
 
     @property
     def is_preview(self) -> bool:

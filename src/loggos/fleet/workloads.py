@@ -179,6 +179,13 @@ class Redis(Record, frozen=True):
     settings: Pairs = ()
 
 
+class LogRetention(Record, frozen=True):
+    """For how long, and within how much space, each node keeps an application's output. logs/policy.py fills in the defaults."""
+
+    keep_ms: int = 0
+    size_mib: int = 0
+
+
 class VolumeSpec(Record, frozen=True):
     """A directory that each replica of a service has on its node, and that outlives its tasks."""
 
@@ -257,6 +264,7 @@ class WorkloadSpec(Record, frozen=True):
     drops_assets: bool = False  # a replica gets no files of earlier releases
     drill_query: str = ""  # that the restored copy of a database must pass
     build_variables: tuple[str, ...] | None = None  # on which `build` depends, or None for those that the code mentions
+    logs: LogRetention | None = None  # of its whole application
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

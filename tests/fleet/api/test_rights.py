@@ -28,7 +28,7 @@ ROUTE_RIGHTS = {
     " fleet.list fleet.show fleet.revisions fleet.node secret.list history.current history.query plan.inputs"
     " service.headroom db.upgrade_status objectives.standing db.rotation db.statements",
     "exec": "exec.target exec.open exec.read exec.write exec.close db.drill db.session",
-    "logs": "fleet.logs",
+    "logs": "fleet.search_logs fleet.logs",
     "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"
     " volume.copy volume.restore db.flush db.base_backup db.plan_restore db.delete_archive"
     " secret.change plan.keep certificate.retry fleet.restart app.revert app.stop image.targets plan.release"

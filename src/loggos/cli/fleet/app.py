@@ -9,7 +9,8 @@ from loggos.cli.fleet.destroy import destroy
 from loggos.cli.fleet.environments import expire, promote
 from loggos.cli.fleet.export import export
 from loggos.cli.fleet.init import init
-from loggos.cli.fleet.inspection import logs, ls, show, why
+from loggos.cli.fleet.inspection import ls, show, why
+from loggos.cli.fleet.logs import logs
 from loggos.cli.fleet.restart import restart
 from loggos.cli.fleet.session import exec_command
 from loggos.cli.fleet.start import maintenance, start

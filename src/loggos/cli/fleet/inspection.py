@@ -1,39 +1,30 @@
-"""`loggos fleet ls`, `show`, `why` and `logs`. They also work without a quorum, and then say that they may be out of date."""
+"""`loggos fleet ls`, `show` and `why`. They also work without a quorum, and then say that they may be out of date."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from typer import Argument, Option
 
-from loggos.base.errors import InputError
 from loggos.cli.connection import fleet_client
-from loggos.cli.exit_codes import warn
 from loggos.cli.fleet import text
 from loggos.cli.fleet.applications import AnyName, explain_application, failed_applications, find_application, show_application
 from loggos.cli.fleet.operator_choices import chosen_lines
-from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
-from loggos.cli.fleet.releasing import application_details
 from loggos.cli.fleet.rollout import explain
 from loggos.cli.fleet.standing import caveat, failing_services, print_standings, read_standings
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
-from loggos.client.admin_api import AdminError
 from loggos.fleet.api.settings import settings_of
-from loggos.fleet.api.views import ApplicationView, Details, Listing, LogCursor, Logs, Output, Status, TaskView
+from loggos.fleet.api.views import Details, Listing, Status, TaskView
 from loggos.fleet.measure.headroom import Headroom
 from loggos.operations.capacity.headroom_client import ask_headroom
-from loggos.operations.workloads.logs import last_lines, read_logs
+from loggos.operations.workloads.logs import last_lines
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
 ROWS_SHOWN: Final = 5  # of ended tasks, of runs and of history, without --all
-LINE_BYTES: Final = 1024  # read for each line that is asked for; longer lines give fewer
-POLL_S: Final = 0.5  # between two reads of all logs of an application
 _ENDED: Final = ("succeeded", "failed", "stopped")
 
 
@@ -190,94 +181,3 @@ def _task_row(task: TaskView, details: Details) -> tuple[str, ...]:
 def _settings(details: Details) -> Iterator[tuple[str, str]]:
     yield from settings_of(details.spec, _next_run(details) if details.next_due_wall_ms else "")
     yield "revisions", ", ".join(str(each.number) for each in details.revisions) if len(details.revisions) > 1 else ""
-
-
-def logs(
-    name: AnyName,
-    is_following: Annotated[bool, Option("--follow", "-f", help="Keep printing, also for tasks that start later")] = False,
-    lines: Annotated[int | None, Option("--lines", "-n", min=0, help="Only the last lines of each stream [default: all]")] = None,
-    task: Annotated[int, Option(min=0, metavar="ID", help="Only this task, which may have ended", show_default=False)] = 0,
-    run: Annotated[int, Option(min=0, metavar="ID", help="This run [default: the latest]", show_default=False)] = 0,
-    cluster: ClusterOption = DEFAULT_CLUSTER,
-    as_json: JsonOption = False,
-) -> None:
-    """Print the output of a service's replicas, of a task, or of a whole application.
-
-    Their standard error goes to standard error. If there can be several tasks, each line begins with its task's id.
-
-    Example: loggos fleet logs api -f -n 20
-    """
-    printer = Printer(as_json=as_json)
-    with fleet_client(cluster) as api:
-        if application := find_application(api, name):
-            if task or run:
-                raise InputError(f"--task and --run need a workload: name one of those that `loggos fleet show {name}` lists")
-            _application_logs(api, application, lines, is_following=is_following, as_json=as_json)
-            return
-        latest = _print_existing(api, name, printer, lines, task=task, run=run)
-        for more in follow(api, name, latest.cursor, task=task, run=run) if is_following and not latest.is_finished else ():
-            printer.write_all(more)
-        printer.finish()
-
-
-def _application_logs(
-    api: FleetClient, application: ApplicationView, lines: int | None, *, is_following: bool, as_json: bool
-) -> None:
-    printers = {each.name: Printer(as_json=as_json, workload=each.name) for each in application.workloads}
-    cursors = {name: _print_existing(api, name, printer, lines).cursor for name, printer in printers.items()}
-    while is_following and application.state != "stopped":
-        application = application_details(api, application.name, retry_s=OUTAGE_S).application
-        has_more = False
-        for name in (each.name for each in application.workloads):
-            cursor = cursors.get(name, LogCursor())
-            try:
-                more = read_logs(api, name, cursor, retry_s=OUTAGE_S)
-            except AdminError as error:
-                if error.status != HTTPStatus.NOT_FOUND:  # A release may just have removed it.
-                    raise
-                continue
-            for note in sorted(set(more.cursor.notes) - set(cursor.notes)):
-                warn(f"{name}: {note}")
-            cursors[name] = more.cursor
-            printers.setdefault(name, Printer(as_json=as_json, workload=name)).write_all(more)
-            has_more |= any(each.remaining for each in more.output)
-        time.sleep(0 if has_more else POLL_S)
-    for printer in printers.values():
-        printer.finish()
-
-
-def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | None, **which: int) -> Logs:
-    """Print what a workload has written so far, or its last `lines`, and return the last response."""
-    tail_bytes = 0 if lines is None else (lines + 1) * LINE_BYTES
-    kept: dict[tuple[int, str], list[Output]] = {}
-    notes: dict[str, None] = {}
-    for latest in _existing_output(api, name, tail_bytes=tail_bytes, **which):
-        notes |= dict.fromkeys(latest.cursor.notes)
-        for output in latest.output:
-            if lines is None:
-                printer.write(output, latest.has_several_tasks)
-            else:
-                kept.setdefault((output.task, output.stream), []).append(output)
-    for pieces in kept.values():
-        printer.write(_last_lines(pieces, lines or 0), latest.has_several_tasks)
-    text.warn_if_stale(latest.is_current)
-    for note in notes:
-        warn(note)
-    return latest
-
-
-def _existing_output(api: FleetClient, name: str, **arguments: int) -> Iterator[Logs]:
-    """Yield what tasks had written at the first call, so that this ends even while they write faster than it reads."""
-    latest = read_logs(api, name, None, **arguments)
-    owed = {(each.task, each.stream): each.remaining for each in latest.output}
-    yield latest
-    while any(owed.get((each.task, each.stream), 0) > 0 for each in latest.output):
-        latest = read_logs(api, name, latest.cursor, **arguments)
-        for each in latest.output:
-            owed[each.task, each.stream] = owed.get((each.task, each.stream), 0) - each.skipped - len(each.data)
-        yield latest
-
-
-def _last_lines(pieces: Sequence[Output], count: int) -> Output:
-    lines = b"".join(piece.data for piece in pieces).splitlines(keepends=True)
-    return msgspec.structs.replace(pieces[0], data=b"".join(lines[-count:]) if count else b"")

@@ -123,7 +123,7 @@ class LogApi:
                 notes.insert(0, f"node {task.node} does not respond, so the output of its tasks {fate}")
                 has_gap |= task.id not in offsets
             elif _has_run(task) and any(each.is_incomplete for each in pair):
-                notes.insert(0, f"node {task.node} had no room for the output of some tasks, so it is missing")
+                notes.insert(0, _loss(task, pair))
                 has_gap |= any(each.is_incomplete for each in pair[:1])  # of standard output
             elif task.state is TaskState.PENDING and task.reason:
                 notes.append(f"pending. {task.reason}")
@@ -145,6 +145,13 @@ class LogApi:
             return await self._context.ask(node, "logs", ReadChunks(offsets), Chunks)
         except (AgentUnreachableError, RunnerUnavailableError):
             return {}
+
+
+def _loss(task: Task, chunks: tuple[LogChunk, ...]) -> str:
+    if any(each.was_flooded for each in chunks):
+        counts = f"loggos fleet logs {task.workload} --task {task.id} --timestamps"
+        return f"task {task.id} wrote too fast, so some of its lines were dropped: `{counts}` says when"
+    return f"node {task.node} had no room for the output of some tasks, so it is missing"
 
 
 def _has_run(task: Task) -> bool:

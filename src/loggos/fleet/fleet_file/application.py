@@ -11,15 +11,16 @@ from msgspec.structs import replace
 from loggos.base.errors import InputError
 from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.fleet_file.keys import SHARED_KEYS, TASK_KEYS
+from loggos.fleet.fleet_file.logs import read_retention
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import each as list_of
 from loggos.fleet.fleet_file.values import parse_command, parse_name, parse_text
 from loggos.fleet.managed.registry import BUILT_IN, is_database
 from loggos.fleet.secrets.variables import is_variable, variable_problem
-from loggos.fleet.workloads import RELEASE, SecretRef, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, LogRetention, SecretRef, WorkloadSpec, scoped
 
 PAGE_KEYS: Final = ("maintenance_page", "error_page")  # in the order of the fields of Pages; pages.py reads them
-APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables", *PAGE_KEYS)
+APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables", "logs", *PAGE_KEYS)
 RELEASE_KEYS: Final = ("command", "timeout", *SHARED_KEYS)
 APPLICATION_CHARS_MAX: Final = 30  # leaves half of a full name to a workload or secret
 DERIVED_CHARS_MAX: Final = 45  # of an environment or a preview of such an application
@@ -33,6 +34,7 @@ class ApplicationTable:
     release: Section | None = None
     build: tuple[str, ...] = ()
     build_variables: tuple[str, ...] | None = None
+    logs: LogRetention | None = None
 
     def tables(self, kind: str, written: dict[str, Section]) -> dict[str, Section]:
         """Return the tables of the services or tasks. The release command is one of the tasks."""
@@ -53,6 +55,7 @@ class ApplicationTable:
             if len(name) > NAME_CHARS_MAX:
                 raise section.error(key, f"the full name {name} has more than {NAME_CHARS_MAX} characters: shorten it")
         build = self.build if has_folder else ()
+        spec = spec if is_database(spec) else replace(spec, logs=self.logs)  # A change must not restart a database.
         spec = replace(spec, build_variables=self.build_variables if build else None)
         return replace(spec, application=self.name, build=build, secrets=secrets, parent=parent)
 
@@ -94,7 +97,7 @@ def read_application(root: Section, defaults: Section) -> ApplicationTable:
     if "name" not in section:
         raise section.error("", 'the key name is missing: add one, such as name = "shop"')
     name = section.get("name", parse_application_name, "")
-    return ApplicationTable(name, _release_table(section, defaults), *_read_build(section))
+    return ApplicationTable(name, _release_table(section, defaults), *_read_build(section), logs=read_retention(section))
 
 
 def _read_build(section: Section) -> tuple[tuple[str, ...], tuple[str, ...] | None]:

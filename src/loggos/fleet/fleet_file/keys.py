@@ -14,6 +14,7 @@ from loggos.fleet.fleet_file.assets import assets_words, read_assets
 from loggos.fleet.fleet_file.autoscale import autoscale_words, read_autoscale
 from loggos.fleet.fleet_file.environment import read_environment, read_secrets
 from loggos.fleet.fleet_file.key import Heir, Key, key_table, pick, seconds
+from loggos.fleet.fleet_file.logs import retention_words
 from loggos.fleet.fleet_file.objective import read_objective
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import (
@@ -255,6 +256,7 @@ IMPLIED_KEYS: Final = key_table(
     Key("application", "application", heir=Heir.SESSION),
     Key("build", "build", shown={"build": lambda spec: _command_words(spec.build)}, heir=Heir.SESSION),
     Key("build_variables", "build_variables", level=RELEASES_LEVEL, shown="build variables", after="build", heir=Heir.SESSION),
+    Key("logs", "logs", level=RELEASES_LEVEL, shown={"logs": retention_words}, export="set it in the cluster's log collector"),
     Key("--rebuild", further_fields={"code.rebuild": RELEASES_LEVEL}),
     Key("promote", further_fields={"code.pinned": RELEASES_LEVEL}),
     Key("is_run_as_submitter", "is_run_as_submitter", shown="runs as its submitter", heir=Heir.SESSION),

@@ -64,11 +64,17 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         if number := self.repeated_release(name, own, command):
             return number
         if name not in self.applications:
-            self.applications.put(Application(name))
+            self.applications.put(self._new_application(name, stamps))
         members = self._stored_members(((spec, command.user) for spec in own), stamps, command.commit)
         draft = AppRelease(name, 0, members, command.reason or "apply", command.user, is_applied=True, commit=command.commit)
         keeps = tuple(member for member, _ in members if member in command.keeps)
         return self._add_release(replace(draft, keeps=keeps, pages=self._store_pages(command.pages)), index, stamps)
+
+    def _new_application(self, name: str, stamps: Stamps) -> Application:
+        if stamps.level < RELEASES_LEVEL:
+            return Application(name)
+        last = self.last_ids.get("task")
+        return Application(name, first_task=last.value + 1 if last else 1, created_wall_ms=stamps.wall_ms)
 
     def released_application(self, specs: Sequence[WorkloadSpec]) -> str:
         """Return the application of which `specs` are a release, or "". Temporary tasks alone only run in an application.

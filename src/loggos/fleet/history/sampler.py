@@ -143,6 +143,8 @@ class Sampler:
                 own["replica_cpu"] = max(one.cpu_ms - before.cpu_ms, 0) / span_ms
             if spec.resources.cpu_limit_milli and one.held_bytes:
                 own["throttled"] = min(max(one.throttled_ms - before.throttled_ms, 0) / span_ms, 1)
+            if one.dropped_lines > before.dropped_lines:
+                values[_key(spec, "dropped_lines")] += 1000 * (one.dropped_lines - before.dropped_lines) / span_ms
             if one.oom_kills > before.oom_kills:
                 values[_key(spec, "oom_kills")] += 60_000 * (one.oom_kills - before.oom_kills) / span_ms
                 own["replica_memory"] = spec.resources.memory_mib * _MIB

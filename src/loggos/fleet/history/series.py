@@ -65,6 +65,7 @@ UNITS: Final[dict[Scope, dict[str, str]]] = {
         "replica_peak": "bytes",  # the most that it may have held since its start, or its limit if that is not known
         "throttled": "ratio",  # of the time in which it reached its `cpu_limit`
         "oom_kills": "1/min",
+        "dropped_lines": "1/s",  # of its tasks' output; a step without any has no point
         **DATABASE_METRICS,
     },
     "topic": {"bytes_in": "bytes/s", "bytes_out": "bytes/s", "records_in": "1/s", "records_out": "1/s", "size": "bytes"},

@@ -8,10 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from loggos.fleet.runner.interface import LogSource
-from loggos.fleet.runner.log_text import NOTICES
+from loggos.fleet.runner.log_text import NOTICES, STREAM_NAMES
 from loggos.fleet.runner.logs import FLOODED, STREAMS, LogWriter, remove_segment, segments
 
-ALL_STREAMS: Final = (*STREAMS, NOTICES)
 RATE_BYTES: Final = 2 << 20  # a second, of each stream, so that a flood on stdout costs no traceback on stderr
 BURST_BYTES: Final = 32 << 20  # how far a stream may be ahead of that rate
 LINE_COST_BYTES: Final = 100  # added for each line, so that short lines are bounded too
@@ -64,7 +63,7 @@ class Capture:
 
     def __init__(self, directory: Path, source: LogSource, now_ms: int) -> None:
         self._directory = directory
-        self._writers = {stream: LogWriter(directory, stream, keeps_all=bool(source.application)) for stream in ALL_STREAMS}
+        self._writers = {stream: LogWriter(directory, stream, keeps_all=bool(source.application)) for stream in STREAM_NAMES}
         self._gates = {stream: FloodGate(now_ms) for stream in STREAMS if source.drops_floods}
         self._losses: dict[tuple[str, str], _Loss] = {}  # that have yet to be reported, by stream and reason
         self.dropped_lines = 0
@@ -116,6 +115,6 @@ class Capture:
         """Remove all output so far. Offsets keep counting."""
         self.rotate()
         self.end_entries()
-        for stream in ALL_STREAMS:
+        for stream in STREAM_NAMES:
             for offset in segments(self._directory, stream)[:-1]:
                 remove_segment(self._directory, stream, offset)

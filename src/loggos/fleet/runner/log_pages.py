@@ -15,10 +15,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from loggos.fleet.runner.log_capture import ALL_STREAMS
 from loggos.fleet.runner.log_store import Kept, LogStore
 from loggos.fleet.runner.log_streams import Span, StoredStream
-from loggos.fleet.runner.log_text import NOTICES, contains, find_texts
+from loggos.fleet.runner.log_text import NOTICES, STREAM_NAMES, contains, find_texts
 from loggos.fleet.runner.protocol import Message
 
 TEXT_BYTES_MAX: Final = 1 << 20  # of a page, before compression
@@ -28,7 +27,7 @@ TASKS_MAX: Final = 500  # that one page adds to a position, or names as unstampe
 SCAN_S: Final = 1.0  # after which a search returns what it has
 
 Row = tuple[int, int, int, int, bytes]  # the time, task, stream's rank, offset and bytes of an entry
-_RANKED: Final = sorted(ALL_STREAMS)  # so that ranks are ordered as names are
+_RANKED: Final = sorted(STREAM_NAMES)  # so that ranks are ordered as names are
 
 
 class PageReader:
@@ -61,7 +60,7 @@ class PageReader:
         return self._page
 
     def _streams(self, task: int) -> list[StoredStream]:
-        return [StoredStream(self._store.layout.output(task), stream) for stream in ALL_STREAMS]
+        return [StoredStream(self._store.layout.output(task), stream) for stream in STREAM_NAMES]
 
     def _settled_end(self, task: int, stream: StoredStream) -> int:
         if task not in self._store.live or self._request["mode"] == "search":
@@ -138,7 +137,7 @@ class PageReader:
         for task, kept in self._tasks.items():
             if kept.times_us[1] < since_us or kept.times_us[0] >= until_us or kept.serial > before["serial"]:
                 continue
-            for number, (name, stream) in enumerate(zip(ALL_STREAMS, self._streams(task), strict=True)):
+            for number, (name, stream) in enumerate(zip(STREAM_NAMES, self._streams(task), strict=True)):
                 stream.end = min(stream.end, ends[task][number]) if task in ends else stream.end
                 spans = list(stream.spans())
                 if stream.start and spans and not kept.source.application:  # Its shim has removed the older segments.
@@ -183,11 +182,11 @@ class PageReader:
         offsets = {task: each for task, each in offsets.items() if task in self._tasks}
         for _, task in later[: max(TASKS_MAX - len(offsets.keys() - self._store.live), 0)]:
             serial = self._tasks[task].serial
-            offsets[task] = [0] * len(ALL_STREAMS)
+            offsets[task] = [0] * len(STREAM_NAMES)
         ends: dict[int, list[int]] = {}
         sources = []
         for task, starts in offsets.items():
-            for number, (name, stream) in enumerate(zip(ALL_STREAMS, self._streams(task), strict=True)):
+            for number, (name, stream) in enumerate(zip(STREAM_NAMES, self._streams(task), strict=True)):
                 stream.end = max(self._settled_end(task, stream), starts[number])
                 ends.setdefault(task, []).append(stream.end)
                 self._page["skipped_bytes"] = self._page.get("skipped_bytes", 0) + max(stream.start - starts[number], 0)
@@ -195,7 +194,7 @@ class PageReader:
                 sources.append(self._rows_on(task, name, stream))
         taken, is_full = self._fill(heapq.merge(*sources))
         for _, task, rank, offset, data in taken:
-            offsets[task][ALL_STREAMS.index(_RANKED[rank])] = offset + len(data)
+            offsets[task][STREAM_NAMES.index(_RANKED[rank])] = offset + len(data)
         reached = offsets if is_full else ends
         reached = {task: each for task, each in reached.items() if task in self._store.live or each != ends[task]}
         self._page["position"] = {"serial": serial, "offsets": reached}

@@ -19,9 +19,8 @@ from typing import Final
 from loggos.fleet.runner.interface import LogSource
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.runner.log_capture import ALL_STREAMS
 from loggos.fleet.runner.log_streams import StoredStream
-from loggos.fleet.runner.log_text import NEVER_US
+from loggos.fleet.runner.log_text import NEVER_US, STREAM_NAMES
 from loggos.fleet.runner.logs import LogBudget, remove_segment, segments
 from loggos.fleet.runner.protocol import known_fields
 from loggos.fleet.runner.trees import remove_tree
@@ -227,14 +226,14 @@ class LogStore:
         kept.size_bytes = BLOCK_BYTES + sum(max(status.st_size, BLOCK_BYTES) for status in files.values())
         is_live = task in self.live
         firsts = [
-            (stream, offset) for stream in ALL_STREAMS for offset in segments(directory, stream)[: -1 if is_live else None][:1]
+            (stream, offset) for stream in STREAM_NAMES for offset in segments(directory, stream)[: -1 if is_live else None][:1]
         ]
         ages = [(status.st_mtime, stream, offset) for stream, offset in firsts if (status := files.get(f"{stream}.{offset}"))]
         kept.oldest = min(ages, default=None)
         if not is_live:
             kept.oldest = kept.oldest or (files[_SOURCE].st_mtime if _SOURCE in files else 0.0, "", 0)
             if kept.times_us[1] == NEVER_US:
-                spans = [span for stream in ALL_STREAMS for span in StoredStream(directory, stream).spans()]
+                spans = [span for stream in STREAM_NAMES for span in StoredStream(directory, stream).spans()]
                 kept.times_us = (
                     min((span.first_us for span in spans), default=0),
                     max((span.last_us for span in spans), default=0),

@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Final
 
 NOTICES: Final = "loggos"  # the stream in which a task's shim reports dropped lines
+STREAM_NAMES: Final = ("stdout", "stderr", NOTICES)
 NEVER_US: Final = 1 << 62
 CONTROL_SEQUENCE: Final = r"\x1b\[[0-?]*[ -/]*[@-~]"  # ECMA-48, section 5.4: colours and movements of the cursor
 _CONTROL_SEQUENCES: Final = re.compile(CONTROL_SEQUENCE)

@@ -1,0 +1,190 @@
+"""Turns the options of `loggos fleet logs` into a search, and prints its lines with their times and sources.
+
+A regular expression is evaluated here, so that none can occupy a node. The nodes get a plain text that each match must contain.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from functools import lru_cache, partial
+from itertools import groupby, islice
+from typing import TYPE_CHECKING, Final
+
+from loggos.base.errors import InputError
+from loggos.cli.escaping import escape_controls
+from loggos.cli.exit_codes import warn
+from loggos.cli.fleet.text import warn_if_stale
+from loggos.cli.moments import parse_moment
+from loggos.fleet.logs.entries import NEVER_US, NOTICES, TEXT_CHARS_MAX, TEXTS_MAX, Entry, Filter
+from loggos.operations.workloads.log_search import LogSearch, Select, moment
+from loggos.operations.workloads.logs import read_logs
+
+if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
+
+TERMINAL_LINES: Final = 1_000  # the default of --lines on a terminal, without --since
+BATCH_ENTRIES: Final = 500  # in one write
+PATTERN_S_MAX: Final = 5  # of CPU time for one page, which takes a sound pattern some milliseconds
+_DAY: Final = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.IGNORECASE)
+_TIME_OF_DAY: Final = re.compile(r"\s*\d\d?:")
+_SIMPLE_PATTERN: Final = re.compile(r"(?:[^\\()\[\]{}]|\\[dDwWsSbB.]|\[[\w-]+\]|\{[\d,]+\})*")
+_NOT_LITERAL: Final = re.compile(r"(?:\\.|\[.*?\]|.)(?:[?*]|\{.*?\})|\\.|\[.*?\]|\{.*?\}|[.^$+?*]")
+
+
+def read_filter(
+    since: str, until: str, patterns: Sequence[str], task: int, *, ignores_case: bool, is_regex: bool
+) -> tuple[Filter, Select]:
+    """Return what the nodes filter by, and what this process does. Raises InputError."""
+    if (ignores_case or is_regex) and not patterns:
+        raise InputError("--ignore-case and --regex apply to --grep: add the text to find")
+    patterns = [each.encode(errors="surrogateescape").decode(errors="backslashreplace") for each in patterns]
+    if len(patterns) > TEXTS_MAX or any(len(each) > TEXT_CHARS_MAX or "\n" in each for each in patterns):
+        raise InputError(f"--grep takes up to {TEXTS_MAX} texts, each of one line and {TEXT_CHARS_MAX:,} characters: use fewer")
+    since_us, until_us = read_range(since, until, time.time_ns() // 1_000_000)
+    texts = required_texts(patterns) if is_regex else tuple(patterns)
+    wanted = Filter(since_us=since_us, until_us=until_us, texts=texts if all(texts) else (), ignores_case=ignores_case, task=task)
+    if not is_regex:
+        return wanted, list
+    try:
+        return wanted, partial(_matching, [re.compile(each, re.MULTILINE | re.IGNORECASE * ignores_case) for each in patterns])
+    except (re.error, OverflowError, RecursionError) as error:
+        raise InputError(f"--grep is not a regular expression: {error}. Leave out --regex to find it as plain text") from None
+
+
+def read_range(since: str, until: str, now_ms: int) -> tuple[int, int]:
+    """Return both times in microseconds. A time of day that has yet to come is yesterday's. Raises InputError."""
+    since_ms = _moment_ms(since, now_ms) if since else 0
+    until_ms = _moment_ms(until, now_ms) if until else NEVER_US // 1000
+    if since_ms > now_ms and _TIME_OF_DAY.match(since):
+        since_ms = parse_moment(f"yesterday {since}", now_ms)
+        if _TIME_OF_DAY.match(until) and (earlier_ms := parse_moment(f"yesterday {until}", now_ms)) > since_ms:
+            until_ms = earlier_ms
+    if until_ms <= since_ms:
+        raise InputError(f"--until {until} is not after --since {since}: write a range such as --since 14:03 --until 14:04")
+    return since_ms * 1000, until_ms * 1000
+
+
+def _moment_ms(text: str, now_ms: int) -> int:
+    return now_ms if text == "now" else parse_moment(f"{text} 00:00" if _DAY.fullmatch(text) else text, now_ms)
+
+
+def required_texts(patterns: Sequence[str]) -> tuple[str, ...]:
+    """Return texts of which every match of the regular expressions has one, or none if that is not obvious."""
+    if not all(map(_SIMPLE_PATTERN.fullmatch, patterns)):
+        return ()
+    texts = tuple(max(_NOT_LITERAL.split(branch), key=len) for pattern in patterns for branch in pattern.split("|"))
+    return texts if all(texts) and len(texts) <= TEXTS_MAX else ()
+
+
+def _matching(patterns: Sequence[re.Pattern[str]], entries: list[Entry]) -> list[Entry]:
+    def give_up(*_: object) -> None:
+        raise InputError(f"--grep took over {PATTERN_S_MAX} s for one page of lines: avoid nested repetition, as in (a+)+")
+
+    previous = signal.signal(signal.SIGVTALRM, give_up)
+    signal.setitimer(signal.ITIMER_VIRTUAL, PATTERN_S_MAX)
+    try:
+        return [entry for entry in entries if entry.stream == NOTICES or any(each.search(entry.text) for each in patterns)]
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
+
+
+@lru_cache(maxsize=4)
+def _second(seconds: int, is_utc: bool) -> str:
+    if is_utc:
+        return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
+
+
+def _stamp(time_us: int, *, is_utc: bool) -> str:
+    return f"{_second(time_us // 1_000_000, is_utc)}.{time_us // 1000 % 1000:03}"
+
+
+class LinePrinter:
+    """Prints entries line by line. Unless `is_merged`, only standard output goes to standard output.
+
+    With `sums_losses`, notices of dropped lines are not printed, but added up for `losses`.
+    """
+
+    def __init__(self, *, as_json: bool, is_merged: bool, sums_losses: bool) -> None:
+        self._format = self._objects if as_json else self._lines
+        self._is_merged = is_merged or as_json
+        self.sums_losses = sums_losses
+        self._notices: list[Entry] = []
+        self.count = 0  # of the entries that were printed
+
+    def write(self, entries: Iterable[Entry]) -> None:
+        """Print entries, and flush the streams."""
+        for stream, group in groupby(entries, lambda entry: entry.stream):
+            if stream == NOTICES and self.sums_losses:
+                self._notices += group
+                continue
+            texts = list(map(self._format, group))
+            self.count += len(texts)
+            target = sys.stdout if self._is_merged or stream == "stdout" else sys.stderr
+            if target is not sys.stdout:
+                sys.stdout.flush()
+            target.write("".join(texts))
+        sys.stdout.flush()
+
+    def losses(self) -> list[str]:
+        """Return a sentence about the dropped lines since the last call, if there were any."""
+        notices, self._notices = self._notices, []
+        if not notices:
+            return []
+        period = f"between {moment(notices[0].time_us)} and {moment(notices[-1].time_us + 1_500_000)}"
+        return [f"{sum(each.dropped for each in notices):,} lines were dropped {period}, so they were not searched"]
+
+    @staticmethod
+    def _lines(entry: Entry) -> str:
+        stamp = _stamp(entry.time_us, is_utc=False) if entry.time_us else "(no time)".ljust(23)
+        release = f" r{entry.release}" if entry.release else ""
+        author = "loggos: " if entry.stream == NOTICES else ""
+        prefix = f"{stamp}{release} [{entry.workload.partition('.')[2] or entry.workload} {entry.task}] {author}"
+        return prefix + escape_controls(entry.text).replace("\n", f"\n{prefix}") + "\n"
+
+    @staticmethod
+    def _objects(entry: Entry) -> str:
+        stamp = f'"{_stamp(entry.time_us, is_utc=True)}Z"' if entry.time_us else "null"
+        source = f'"workload": {json.dumps(entry.workload)}, "release": {entry.release or "null"}, "task": {entry.task}'
+        start = f'{{"time": {stamp}, {source}, "node": {entry.node}, "stream": {json.dumps(entry.stream)}'
+        lines = zip(entry.text.split("\n"), entry.raw.split("\n"), strict=True)
+        return "".join([f'{start}, "text": {json.dumps(text)}, "line": {json.dumps(raw)}}}\n' for text, raw in lines])
+
+
+def print_search(
+    api: FleetClient, name: str, wanted: Filter, select: Select, printer: LinePrinter, lines: int | None, is_following: bool
+) -> None:
+    """Print what a search finds, and on standard error what is missing."""
+    search = LogSearch(api, name, wanted, select=select, will_follow=is_following)
+    is_bounded = lines is None and not wanted.since_us and sys.stdout.isatty()
+    count = TERMINAL_LINES if is_bounded else lines
+    entries = search.entries() if count is None else iter(search.last(count))
+    while batch := list(islice(entries, 1 if printer.sums_losses else BATCH_ENTRIES)):
+        printer.write(batch)
+    if not printer.count and not search.is_cut and (wanted.task or not search.facts.is_known) and not name.endswith("."):
+        if not wanted.since_us and not printer.sums_losses:
+            read_logs(api, name, task=wanted.task, tail_bytes=1)  # raises the error that names a similar workload
+        elif not search.facts.is_known:
+            warn(f"there is no workload {name}, and no line of a removed one matches: see `loggos fleet ls --all`")
+    elif not printer.count and not is_following and count != 0 and (wanted.since_us or printer.sums_losses):
+        is_plain = wanted.texts and select is list and not wanted.ignores_case
+        warn("no line matches" + (": --grep takes plain text, unless you add --regex or --ignore-case" if is_plain else ""))
+    if is_bounded and search.is_cut:
+        warn(f"these are the last {TERMINAL_LINES:,} lines: see earlier ones with --since or --lines")
+    warn_if_stale(search.facts.is_current)
+    told = _tell(search, printer, 0)
+    for batch in search.follow() if is_following else ():
+        printer.write(batch)
+        told = _tell(search, printer, told)
+
+
+def _tell(search: LogSearch, printer: LinePrinter, told: int) -> int:
+    for note in (*search.notes[told:], *printer.losses()):
+        warn(note)
+    return len(search.notes)

@@ -1,0 +1,167 @@
+"""`loggos fleet logs`. It also works without a quorum. log_lines.py prints the lines that have times."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+from typer import Option
+
+from loggos.base.errors import InputError
+from loggos.cli.connection import fleet_client
+from loggos.cli.exit_codes import warn
+from loggos.cli.fleet import text
+from loggos.cli.fleet.applications import AnyName, find_application
+from loggos.cli.fleet.output import OUTAGE_S, Printer, follow
+from loggos.cli.fleet.releasing import application_details
+from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
+from loggos.client.admin_api import AdminError
+from loggos.fleet.api.views import ApplicationView, Listing, LogCursor, Logs, Output
+from loggos.operations.workloads.logs import read_logs
+
+if TYPE_CHECKING:
+    from loggos.client.fleet.api import FleetClient
+
+LINE_BYTES: Final = 1024  # of raw output, read for each line that is asked for; longer lines give fewer
+POLL_S: Final = 0.5  # between two reads of all raw output of an application
+_SINCE: Final = "Only lines from this time on, such as 1h, 14:03 or 2026-01-31"
+_GREP: Final = "Only the lines and whole tracebacks that contain this text. Repeat it to find any of several"
+_LINES: Final = "Only the last lines; of raw output, those of each stream [default: all, or 1000 on a terminal without --since]"
+
+
+def logs(
+    name: AnyName,
+    since: Annotated[str, Option(metavar="TIME", help=_SINCE, show_default=False)] = "",
+    until: Annotated[str, Option(metavar="TIME", help="Only lines before this time", show_default=False)] = "",
+    grep: Annotated[list[str] | None, Option(metavar="TEXT", help=_GREP, show_default=False)] = None,
+    ignores_case: Annotated[bool, Option("--ignore-case", "-i", help="Let --grep ignore case")] = False,
+    is_regex: Annotated[bool, Option("--regex", "-E", help="Take --grep as a regular expression of Python")] = False,
+    has_times: Annotated[bool, Option("--timestamps", help="Print times also for what is otherwise raw output")] = False,
+    is_following: Annotated[bool, Option("--follow", "-f", help="Keep printing, also for tasks that start later")] = False,
+    lines: Annotated[int | None, Option("--lines", "-n", min=0, help=_LINES)] = None,
+    task: Annotated[int, Option(min=0, metavar="ID", help="Only this task, which may have ended", show_default=False)] = 0,
+    run: Annotated[int, Option(min=0, metavar="ID", help="This run [default: the latest]", show_default=False)] = 0,
+    cluster: ClusterOption = DEFAULT_CLUSTER,
+    as_json: JsonOption = False,
+) -> None:
+    """Print or search the output of an application, of a service's replicas, or of a task.
+
+    The lines of an application and of its services have times, and are merged from all replicas and past releases. Anything else
+    is printed raw. With --since, --until, --grep or --timestamps, all lines have times and go to standard output. Otherwise,
+    standard error goes to standard error.
+
+    Example: loggos fleet logs shop --since 14:00 --until 14:05 --grep Error
+    """
+    from loggos.cli.fleet.log_lines import LinePrinter, print_search, read_filter  # Other commands start sooner without it.
+
+    wanted, select = read_filter(since, until, grep or [], task, ignores_case=ignores_case, is_regex=is_regex)
+    is_search = bool(since or until or grep or has_times)
+    if until and is_following:
+        raise InputError("--follow prints what comes next, and --until ends before that: leave out one of them")
+    if run and is_search:
+        raise InputError("--run prints raw output, which has no times: select its lines with --task or --since")
+    with fleet_client(cluster) as api:
+        application = find_application(api, name)
+        if application and run:
+            raise InputError(f"--run needs a workload: name one of those that `loggos fleet show {name}` lists")
+        if is_search or application or (not run and _has_times(api, name, task)):
+            printer = LinePrinter(as_json=as_json, is_merged=is_search, sums_losses=bool(grep))
+            try:
+                print_search(api, f"{application.name}." if application else name, wanted, select, printer, lines, is_following)
+                return
+            except AdminError as error:
+                # An older agent lacks the route, and a user may have rights on each workload, but not on their prefix.
+                is_older = "has no route" in str(error)
+                if is_search or printer.count or (application and task) or not (is_older or error.status == HTTPStatus.FORBIDDEN):
+                    raise
+        if application:
+            _application_logs(api, application, lines, is_following=is_following, as_json=as_json)
+        else:
+            _workload_logs(api, name, Printer(as_json=as_json), lines, is_following=is_following, task=task, run=run)
+
+
+def _has_times(api: FleetClient, name: str, task: int) -> bool:
+    """Return whether a name is that of an application's service, or of what only the nodes may remember."""
+    if "." not in name.strip("."):
+        return False
+    try:
+        listed = msgspec.convert(api.call("fleet.list", names=[name]), Listing).workloads
+        if listed and task:
+            read_logs(api, name, task=task, tail_bytes=1)
+    except AdminError as error:
+        return error.status == HTTPStatus.NOT_FOUND
+    prefix = name.partition(".")[0] + "."
+    return not listed or (not task and listed[0].kind == "service" and find_application(api, prefix) is not None)
+
+
+def _workload_logs(api: FleetClient, name: str, printer: Printer, lines: int | None, *, is_following: bool, **which: int) -> None:
+    latest = _print_existing(api, name, printer, lines, **which)
+    for more in follow(api, name, latest.cursor, **which) if is_following and not latest.is_finished else ():
+        printer.write_all(more)
+    printer.finish()
+
+
+def _application_logs(
+    api: FleetClient, application: ApplicationView, lines: int | None, *, is_following: bool, as_json: bool
+) -> None:
+    printers = {each.name: Printer(as_json=as_json, workload=each.name) for each in application.workloads}
+    cursors = {name: _print_existing(api, name, printer, lines).cursor for name, printer in printers.items()}
+    while is_following and application.state != "stopped":
+        application = application_details(api, application.name, retry_s=OUTAGE_S).application
+        has_more = False
+        for name in (each.name for each in application.workloads):
+            cursor = cursors.get(name, LogCursor())
+            try:
+                more = read_logs(api, name, cursor, retry_s=OUTAGE_S)
+            except AdminError as error:
+                if error.status != HTTPStatus.NOT_FOUND:  # A release may just have removed it.
+                    raise
+                continue
+            for note in sorted(set(more.cursor.notes) - set(cursor.notes)):
+                warn(f"{name}: {note}")
+            cursors[name] = more.cursor
+            printers.setdefault(name, Printer(as_json=as_json, workload=name)).write_all(more)
+            has_more |= any(each.remaining for each in more.output)
+        time.sleep(0 if has_more else POLL_S)
+    for printer in printers.values():
+        printer.finish()
+
+
+def _print_existing(api: FleetClient, name: str, printer: Printer, lines: int | None, **which: int) -> Logs:
+    """Print what a workload has written so far, or its last `lines`, and return the last response."""
+    tail_bytes = 0 if lines is None else (lines + 1) * LINE_BYTES
+    kept: dict[tuple[int, str], list[Output]] = {}
+    notes: dict[str, None] = {}
+    for latest in _existing_output(api, name, tail_bytes=tail_bytes, **which):
+        notes |= dict.fromkeys(latest.cursor.notes)
+        for output in latest.output:
+            if lines is None:
+                printer.write(output, latest.has_several_tasks)
+            else:
+                kept.setdefault((output.task, output.stream), []).append(output)
+    for pieces in kept.values():
+        printer.write(_last_lines(pieces, lines or 0), latest.has_several_tasks)
+    text.warn_if_stale(latest.is_current)
+    for note in notes:
+        warn(note)
+    return latest
+
+
+def _existing_output(api: FleetClient, name: str, **arguments: int) -> Iterator[Logs]:
+    """Yield what tasks had written at the first call, so that this ends even while they write faster than it reads."""
+    latest = read_logs(api, name, None, **arguments)
+    owed = {(each.task, each.stream): each.remaining for each in latest.output}
+    yield latest
+    while any(owed.get((each.task, each.stream), 0) > 0 for each in latest.output):
+        latest = read_logs(api, name, latest.cursor, **arguments)
+        for each in latest.output:
+            owed[each.task, each.stream] = owed.get((each.task, each.stream), 0) - each.skipped - len(each.data)
+        yield latest
+
+
+def _last_lines(pieces: Sequence[Output], count: int) -> Output:
+    lines = b"".join(piece.data for piece in pieces).splitlines(keepends=True)
+    return msgspec.structs.replace(pieces[0], data=b"".join(lines[-count:]) if count else b"")
