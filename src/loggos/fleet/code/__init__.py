@@ -26,6 +26,7 @@ On both:
     archive.py         packs files so that equal folders give equal bytes, and unpacks them safely
     lock.py            the text of loggos.lock, and the platform that it is for
     installer.py       the machine's index settings
+    toolchains.py      the machine's Node.js and Go, and their registries
     tool.py            runs uv
 
 An agent may import lock.py, installer.py and environments.py after Loggos was upgraded under it. So these three use nothing from

@@ -1,0 +1,114 @@
+"""The variables, secrets and databases that `loggos fleet init` derives from a project's code."""
+
+import json
+
+import pytest
+
+from tests.fleet.init.test_init import DJANGO, drafted
+
+API = {"main.py": "from fastapi import FastAPI\napp = FastAPI()", "requirements.txt": "uvicorn\npsycopg2"}
+LOGIN = "://${DB_USER}:${DB_PASSWORD}@${DB_ADDRESS}/${DB_NAME}"
+SETTINGS = """
+class Base(BaseSettings):
+    model_config = SettingsConfigDict(env_prefix="shop_")
+class Settings(Base):
+    secret_key: SecretStr
+    stripe_secret_key: str = Field(...)
+    token: str = Field(validation_alias=AliasChoices("MAIL_TOKEN", "OTHER"))
+    page_size: int
+    retries: int = Field(default=3)
+    spare: str | None = None
+    allowed_hosts: list[str] = []
+    postgres_server: str
+    postgres_password: str = ""
+class TestSettings(Base):
+    fixture: str
+"""
+
+
+def secrets_of(draft):
+    return {step.split()[3]: "--generate" in step for step in draft.steps}
+
+
+def test_a_class_of_settings_is_read_without_running_it(tmp_path):
+    example = "SHOP_PAGE_SIZE=20\nSHOP_STRIPE_SECRET_KEY=sk_1\nnot a line"
+    file, draft = drafted(tmp_path, API | {"config.py": SETTINGS + "raise SystemExit", ".env.example": example}, "shop.org")
+    assert secrets_of(draft) == {"SHOP_SECRET_KEY": True, "SHOP_STRIPE_SECRET_KEY": False, "MAIL_TOKEN": False}
+    variables = file["defaults"]["env"]
+    assert (variables["SHOP_PAGE_SIZE"], json.loads(variables["SHOP_ALLOWED_HOSTS"])) == ("20", ["shop.org"])
+    assert (variables["SHOP_POSTGRES_SERVER"], variables["SHOP_POSTGRES_PASSWORD"]) == ("${DB_HOST}", "${DB_PASSWORD}")
+    assert file["postgres"] == {"db": {}} and "replicas" not in file["service"]["web"]
+    assert "# First run: loggos secret set MAIL_TOKEN --app shop\n" in draft.render()
+
+
+@pytest.mark.parametrize(
+    ("code", "is_required"),
+    [
+        ("A = env('NEEDED')", True),
+        ("A = env.int('NEEDED')", True),
+        ("A = config('NEEDED', cast=int)", True),
+        ("A = os.environ['NEEDED']", True),
+        ("A = config('NEEDED', default='')", False),
+        ("env = environ.Env(NEEDED=(bool, False))\nA = env('NEEDED')", False),
+        ("if USE_S3:\n    A = env('NEEDED')", False),
+        ("A = os.getenv('NEEDED')", False),
+        ("os.environ['NEEDED'] = '1'", False),
+    ],
+)
+def test_only_what_the_code_cannot_start_without_is_asked_for(tmp_path, code, is_required):
+    assert ("NEEDED" in secrets_of(drafted(tmp_path, API | {"config.py": code})[1])) == is_required
+
+
+def test_what_is_unknown_is_in_the_file_and_no_private_value_is(tmp_path):
+    files = {"a.py": "os.getenv('MAIL_HOST'), env('COLOUR')", ".env.sample": "MAIL_HOST=", ".env": "COLOUR=private"}
+    _, draft = drafted(tmp_path, API | files)
+    assert "# Check: Cannot tell whether the project needs MAIL_HOST." in draft.render() and "private" not in draft.render()
+
+
+@pytest.mark.parametrize(
+    ("code", "requirements", "url"),
+    [
+        ("", "sqlalchemy\npsycopg2", None),
+        ("url.replace('postgres://', 'postgresql://')", "sqlalchemy\npsycopg2", None),
+        ("url.replace('://', 'ql://', 1)", "sqlalchemy\npsycopg2", "postgres" + LOGIN),
+        ("url.replace('postgres://', 'postgresql+psycopg://')", "sqlalchemy\npsycopg", "postgres" + LOGIN),
+        ("assert url.startswith('postgres://')", "psycopg2", "postgres" + LOGIN),
+        ("", "sqlalchemy\npsycopg[binary]", "postgresql+psycopg" + LOGIN),
+        ("create_async_engine(url)", "sqlalchemy\nasyncpg", "postgresql+asyncpg" + LOGIN),
+    ],
+)
+def test_the_url_has_the_form_that_the_code_expects(tmp_path, code, requirements, url):
+    file, _ = drafted(tmp_path, API | {"db.py": f"url = os.getenv('DATABASE_URL')\n{code}", "requirements.txt": requirements})
+    assert file["defaults"]["env"].get("DATABASE_URL") == url
+    assert file["defaults"]["env"].get("PGSSLMODE") == (url and "${DB_TLS_MODE}")
+
+
+def test_django_gets_its_settings_for_production(tmp_path):
+    production = "CSRF_TRUSTED_ORIGINS = env.list('ORIGINS_TRUSTED_ORIGINS')\nDATABASES = {'default': env.db()}"
+    files = {"site_/settings/production.py": production, "site_/settings/local.py": "A = env('ONLY_HERE')"}
+    file, draft = drafted(tmp_path, DJANGO | files, "shop.org")
+    variables = file["defaults"]["env"]
+    assert variables["DJANGO_SETTINGS_MODULE"] == "site_.settings.production"
+    assert variables["ORIGINS_TRUSTED_ORIGINS"] == "https://shop.org"
+    assert (file["defaults"]["uses"], secrets_of(draft)) == (["db"], {"SECRET_KEY": True})
+
+
+@pytest.mark.parametrize(("name", "is_kept"), [("BASE_DIR / 'db.sqlite3'", True), ("somewhere()", False)])
+def test_sqlite_is_migrated_where_it_is_used(tmp_path, name, is_kept):
+    code = f"BASE_DIR = Path(__file__).parent.parent\nD = {{'ENGINE': 'django.db.backends.sqlite3', 'NAME': {name}}}"
+    file, draft = drafted(tmp_path, DJANGO | {"site_/base.py": code})
+    web = file["service"]["web"]
+    assert "release" not in file["application"] and "migrate --noinput && gunicorn" in web["command"]
+    assert web["command"].startswith("ln -sf $LOGGOS_VOLUME_DATA/db.sqlite3 db.sqlite3") == ("volumes" in web) == is_kept
+    assert ("LOSES" in str(draft.warnings)) != is_kept
+
+
+@pytest.mark.parametrize(("hosts", "is_warned"), [("[]", True), ("['a.org']", True), ("['.org']", False)])
+def test_a_host_that_django_rejects_is_named(tmp_path, hosts, is_warned):
+    _, draft = drafted(tmp_path, DJANGO | {"site_/settings.py": f"ALLOWED_HOSTS = {hosts}"}, "shop.org")
+    assert ("gets 400" in str(draft.warnings)) == is_warned
+
+
+def test_migrations_that_a_procfile_leaves_out_are_run(tmp_path):
+    file, _ = drafted(tmp_path, API | {"Procfile": "web: uvicorn main:app", "alembic.ini": ""})
+    assert file["application"]["release"] == "alembic upgrade head"

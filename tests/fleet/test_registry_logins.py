@@ -1,0 +1,36 @@
+"""A login that Docker keeps in a credential store, as Docker Desktop does."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.fleet.nginx_image import has_registry, push, registry
+from tests.fleet.test_registry import web_archive
+from tests.reserved_ports import free_ports
+
+USERS = "ada:$2b$04$N9l7oMKODq1yQLSV12VIrOxWq26Ydm3NSE/8gDC9nYKI7xlDpmkGO"  # the password is sesame
+PIN = "import sys; from loggos.fleet.images.registry import *; print(pin(parse_reference(sys.argv[1])))"
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not has_registry(), reason="needs skopeo and docker-registry")
+def test_the_login_comes_from_dockers_store(tmp_path):
+    def pinned(password):
+        helper = tmp_path / "docker-credential-fake"
+        helper.write_text(f"#!/bin/sh\necho '{json.dumps({'Username': 'ada', 'Secret': password})}'\n")
+        helper.chmod(0o755)
+        folders = dict.fromkeys(("HOME", "DOCKER_CONFIG", "XDG_RUNTIME_DIR"), str(tmp_path))
+        variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", **folders}
+        return subprocess.run([sys.executable, "-c", PIN, tag], env=variables, capture_output=True, text=True, check=False)
+
+    (tmp_path / "users").write_text(USERS)
+    with registry(tmp_path, *free_ports(1), auth={"htpasswd": {"realm": "test", "path": str(tmp_path / "users")}}) as host:
+        tag = f"{host}/web:1"
+        push(web_archive(tmp_path, b"one"), tag, "--dest-creds=ada:sesame")
+        (tmp_path / "config.json").write_text(json.dumps({"auths": {host: {}}, "credsStore": "fake"}))
+        assert pinned("sesame").stdout.startswith(f"{tag}@sha256:")
+        refusal = pinned("wrong").stderr.splitlines()[-1]
+        assert "skopeo login" in refusal and "'fake'" in refusal and "docker login" not in refusal
