@@ -75,7 +75,7 @@ def test_a_release_is_followed_and_reverted_and_the_application_removed(live, ta
     assert tab.act("restart-application", command="loggos fleet restart notes") == "done"
     assert restarts(live, "notes.web") == 1
     assert tab.act("stop-application", command="loggos fleet stop notes") == "done"
-    expect(buttons(tab.visit("/applications/releases", name="notes"))).to_have_text(["Remove", "Destroy"])
+    expect(buttons(tab.visit("/applications/releases", name="notes"))).to_have_text(["Start", "Remove", "Destroy"])
     assert "type notes to destroy it" in str(tab.act("destroy-application", typed="other"))
     tab.main.locator('[data-action^="/actions/destroy-application"]').click()
     expect(tab.dialog.locator(".listing").first).to_contain_text("secret notes.TOKEN")
@@ -95,6 +95,29 @@ def test_a_problem_leads_to_a_failed_release_whose_workloads_do_not_exist(live, 
     expect(tab.visit("/applications/release", name="wiki", number=7)).to_contain_text("has no release 7")
     live.call("fleet.stop", name="wiki.release", is_removed=True)
     expect(tab.visit("/applications/release", name="wiki", number=1)).to_contain_text("release command is not kept")
+
+
+def test_an_application_is_started_and_put_into_maintenance(live, tab):
+    deploy(live, web("cafe", routes=("cafe.localhost",)))
+    live.call("fleet.stop", name="cafe.web")
+    expect(tab.visit("/services/show", name="cafe.web")).to_contain_text("cafe.web was stopped")
+    assert tab.act("resume", command="loggos fleet start cafe.web") == "done"
+    live.call("app.stop", application="cafe")
+    wait_for(lambda: shown(live, "cafe")["state"] == "stopped")
+    tab.visit("/applications/show", name="cafe")
+    assert tab.act("start-application", command="loggos fleet start cafe") == "done"
+    wait_for(lambda: shown(live, "cafe")["good"] == 2)
+    assert tab.act("begin-maintenance", command="loggos fleet maintenance cafe on") == "done"
+    wait_for(lambda: shown(live, "cafe")["maintenance"]["confirmed"])
+    expect(tab.visit("/applications/show", name="cafe").locator("#maintenance")).to_contain_text("Visitors get status 503")
+    tab.check()
+    expect(tab.visit("/applications").locator("tbody tr", has_text="cafe")).to_contain_text("maintenance")
+    expect(tab.visit("/")).to_contain_text("Maintenance mode is on for application cafe")
+    tab.visit("/applications/show", name="cafe")
+    assert tab.act("end-maintenance", command="loggos fleet maintenance cafe off") == "done"
+    assert shown(live, "cafe")["maintenance"] is None
+    live.call("app.stop", application="cafe", is_removed=True)
+    live.call("fleet.stop", name="proxy", is_removed=True)
 
 
 def test_a_user_sees_only_the_granted_application(live, tab, tab_of, tmp_path):
