@@ -5,11 +5,13 @@ from pathlib import Path
 
 import httpx
 import pytest
+from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.cli.fleet.operator_choices import release_settings
 from loggos.fleet.choices.rows import PAGE_BYTES_MAX
 from loggos.fleet.fleet_file.reader import parse_fleet_file
+from loggos.fleet.proxy.table import default_proxy
 from tests.waiting import wait_for
 
 FILE = """
@@ -116,4 +118,11 @@ def test_an_application_is_scaled_closed_stopped_and_started(loggos, fleet, tmp_
     assert states()["inn.worker"] == 2
     assert "this overrides that" in apply(replicas="replicas = 1").text
     assert states()["inn.worker"] == 1
+
+    # A server that knows no maintenance mode stands for a proxy from before an upgrade.
+    loggos("fleet", "stop", "proxy")
+    fleet.apply(replace(default_proxy(), command=("sh", "-c", f"exec {sys.executable} -m http.server $PORT --bind $LOGGOS_HOST")))
+    fleet.ready("proxy", 3)
+    assert "The proxy of node 2 " in loggos("fleet", "maintenance", "inn", "on", code=1).text
+    assert "maintenance (unconfirmed)" in loggos("fleet", "apps").out
     loggos("fleet", "stop", "inn", "proxy", "--remove")

@@ -16,8 +16,10 @@ from loggos.fleet.choices.listings import page_listings
 from loggos.fleet.choices.rows import ALL_PAGES_BYTES_MAX, PAGE_BYTES_MAX, Pages, Resume, SetMaintenance, StartApplication
 from loggos.fleet.choices.rules import choices_of
 from loggos.fleet.commands import Apply, Restart, Scale, StartRun, Stop
+from loggos.fleet.objectives.probes import proxy_of
 from loggos.fleet.workloads import Autoscale, Redis, SecretRef, Signal, VolumeSpec
 from loggos.operations.problems.workloads import maintenance_problems
+from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.service_watch import SitePages
 from tests.fleet.machine.test_releases import SETTLE, Shop, random_command, shop
 from tests.fleet.machine.world import WALL_MS, batch, service
@@ -143,6 +145,24 @@ def test_a_start_restores_what_ran_and_runs_nothing():
     assert world.do(StartApplication("shop")) == 0
     world.settle(Resume("shop.beat"))
     assert world.machine.spec_of(world.serving("shop.beat")[0]).secrets
+
+
+def test_a_start_that_fails_with_changed_secrets_returns_to_the_earlier_ones(world):
+    for command in secret(b"right"), StopApplication("shop"), secret(b"wrong"):
+        world.settle(command)
+    world.do(StartApplication("shop"))
+    for _ in range(SETTLE):
+        world.control()
+        world.hung |= {task.id for task in world.replicas() if world.machine.spec_of(task).secrets[0].version == 2}
+        world.run(1)
+    assert world.states() == "done done failed" and world.variables() == {"KEY": b"right"}
+    assert world.running() == {"report": 0, "web": 2, "worker": 1}
+
+
+def test_a_proxy_with_only_a_certificate_is_tried_through_tls(world):
+    world.apply(service("proxy", port=8443, environment=((CERTIFICATE_VARIABLE, "chain"),)))
+    address, tls = proxy_of(world.machine, 1, None)
+    assert address[1] == tls.https_port == 8443
 
 
 def test_a_start_waits_for_its_database():

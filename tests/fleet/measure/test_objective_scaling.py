@@ -8,6 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.agent.autoscaler import Autoscaler
+from loggos.fleet.applications import Deploy
+from loggos.fleet.choices.rows import SetMaintenance
+from loggos.fleet.commands import Scale, Stop
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.measure.results import Measurement, Measuring
 from loggos.fleet.table_rows import TaskState
@@ -134,6 +137,23 @@ def test_the_count_is_held_during_a_measurement():
     assert loop.said() == ("The autoscaler holds the count, because its capacity is being measured.", False)
     loop.machine.measuring.drop("web")
     assert loop.run(100, visitors=20) > 1
+
+
+def test_the_count_is_held_during_maintenance():
+    loop = Loop(Service(fixed(0.1)))
+    loop.world.do(Stop("web", is_removed=True))
+    loop.world.run(20)
+    loop.world.do(Deploy((service("shop.web", application="shop", routes=("web.test",), autoscale=BY_OBJECTIVE, cpu=10),)))
+    loop.world.run(5)
+    loop.world.do(Scale("shop.web", 4))
+    loop.more = {Key("service", "shop.web", "in_flight"): 0}
+    for is_on, count in (True, 4), (False, 1):
+        loop.world.do(SetMaintenance("shop", is_on))
+        for _ in range(100 // loop.queues.sample_s):
+            loop.world.run(3)
+            loop.now_s = loop.queues.run(loop.queues.sample_s, 0, 0).now_s
+            asyncio.run(loop._autoscaler._check())
+        assert loop.machine.workloads["shop.web"].replicas == count
 
 
 def test_the_maximum_is_a_problem_only_while_the_objective_suffers():

@@ -266,3 +266,9 @@ def test_a_quiet_site_that_keeps_failing_in_part_stays_critical_between_its_miss
     failing = [(20, Counts(2, errors=2)), (10, Counts(1))] * 5
     (found,) = problems(standing(*failing, (70, Counts())), problems(standing(*failing)))
     assert found.is_critical
+
+
+@pytest.mark.parametrize("before", [GOOD, BAD], ids=["met", "missed"])
+def test_maintenance_mode_is_neither_success_nor_an_outage(before):
+    found = standing((1_800, before), is_in_maintenance=True, lacks_probe=True)
+    assert (found.state, found.needs_probe, problems(found)) == ("unknown", False, []) and "maintenance" in found.summary
