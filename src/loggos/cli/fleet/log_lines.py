@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 TERMINAL_LINES: Final = 1_000  # the default of --lines on a terminal, without --since
 BATCH_ENTRIES: Final = 500  # in one write
-PATTERN_S_MAX: Final = 5  # of CPU time for one page, which takes a sound pattern some milliseconds
+PATTERN_S_MAX: Final = 2  # of CPU time for one page, which takes a sound pattern some milliseconds
 _DAY: Final = re.compile(r"\d{4}-\d\d-\d\d|today|yesterday", re.IGNORECASE)
 _TIME_OF_DAY: Final = re.compile(r"\s*\d\d?:")
 _SIMPLE_PATTERN: Final = re.compile(r"(?:[^\\()\[\]{}]|\\[dDwWsSbB.]|\[[\w-]+\]|\{[\d,]+\})*")
