@@ -24,7 +24,7 @@ from loggos.fleet.route_owners import site_of
 from loggos.fleet.workloads import WorkloadSpec
 from loggos.protocols.routes import ANY_HOST, split_route
 
-Names = Mapping[str, str]  # the name that replaces each
+Names = dict[str, str]  # the name that replaces each
 
 # A whole host name, perhaps after a dot as in Django's ALLOWED_HOSTS. The domain of a mail address is none.
 _HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
@@ -82,7 +82,7 @@ def _own_buckets(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], se
 
 def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec], sections: Mapping[str, Section]) -> Names:
     """Pair the hosts of the routes that an environment replaces with its own, in their order."""
-    hosts = {}
+    hosts: Names = {}
     for old, spec in _counterparts(base, specs):
         new = [name for name in _hosts([spec]) if not name.startswith(ANY_HOST)]
         if new and sections[spec.name].is_overridden("route"):

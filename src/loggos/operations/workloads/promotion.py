@@ -32,7 +32,7 @@ def promoted_specs(
         advice = f"check out the commit {release.commit.short}" if release.commit else "use the file that it came from"
         raise InputError(f"{source.path}: {what}: {advice}, or apply {source.application} again")
     models = {target.sources[spec.name]: ran[_own_name(spec)] for spec in target.specs if _own_name(spec) in ran}
-    specs = []
+    specs: list[WorkloadSpec] = []
     for spec in target.specs:
         origin = target.sources[spec.name]
         model = ran.get(_own_name(spec)) or models.get(origin)
