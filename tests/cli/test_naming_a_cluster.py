@@ -89,7 +89,7 @@ NAME_THE_CLUSTER = lines("""
     job stream -input loggos:///i -output loggos:///o -mapper cat; job ls; job prune
     job retry j; job replay j m0; job show j; job counters j; job kill j; job rm j; job status j; job cancel j
     hadoop streaming -input i -output o -mapper cat; hadoop jar streaming.jar -input i -output o -mapper cat
-    fleet maintenance a on
+    fleet maintenance a on; fleet promote qa app.toml; fleet expire b app.toml
     fleet apply; fleet scale s 1; fleet revert s; fleet restart s; fleet start s; fleet stop s; fleet exec s; fleet releases a
     fleet show s; fleet logs s; fleet history cpu; secret set s --file file; secret import file --app a; secret rm s
     db show d; db psql d; db dump d; db import d -; db tunnel d
@@ -164,6 +164,7 @@ def shell(home: Path):
     """The environment of a user's shell, outside pytest."""
     (home / "file").write_text("A=1\n")
     (home / "fleet.toml").write_text('[service.s]\ncommand = ["true"]\n')
+    (home / "app.toml").write_text('[application]\nname = "a"\n[service.s]\ncommand = ["true"]\n[env.qa]\n')
     unset = dict.fromkeys((*kit.OWN_CLUSTER, "PYTEST_VERSION", "PYTEST_CURRENT_TEST"))
     own = {"XDG_CONFIG_HOME": str(home), "LOGGOS_JOBS": str(home / "jobs"), "LOGGOS_BACKUP_PASSPHRASE": "a long passphrase"}
     with chdir(home), kit.variables(**unset, **own):
