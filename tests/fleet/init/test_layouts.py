@@ -84,11 +84,11 @@ def test_the_lock_chooses_the_package_manager(tmp_path, lock, text, install):
         (VITE, f".file-server/node_modules/.bin/sirv dist --single --etag --quiet {HOST}"),
         (GO | {"main.go": go_main('http.ListenAndServe(":"+os.Getenv("PORT"), nil)')}, "bin/shop"),
         (GO | {"main.go": go_main(""), "Procfile": "web: shop -v"}, "bin/shop -v"),
-        (GO | {"cmd/a/a.go": go_main(""), "cmd/b/b.go": go_main('flag.Int("port", 1, "")\nListenAndServe')}, "bin/b -port $PORT"),
+        (GO | {"cmd/a/a.go": go_main(""), "cmd/b/b.go": go_main('flag.Int("port", 1)\nListenAndServe')}, "bin/b --port $PORT"),
         (GO | {"main.go": go_main('ListenAndServe(os.Getenv("HTTP_ADDR"))')}, "HTTP_ADDR=$LOGGOS_HOST:$PORT bin/shop"),
         ({"requirements.txt": "streamlit", "a.py": "import streamlit", "Home.py": "import streamlit"}, "$PORT Home.py --server"),
-        ({"requirements.txt": "gradio", "a.py": "demo.launch()"}, "GRADIO_SERVER_PORT=$PORT python a.py"),
-        ({"requirements.txt": "dash\ngunicorn", "a.py": "server = app.server"}, "$PORT a:server"),
+        ({"a.py": "import gradio\ndemo.launch()"}, "GRADIO_SERVER_PORT=$PORT python a.py"),
+        ({"requirements.txt": "dash\ngunicorn", "a.py": "import dash\nserver = app.server"}, "$PORT a:server"),
         ({"requirements.txt": "uvicorn", "app/main.py": "import crud\napp = FastAPI()", "app/crud.py": ""}, "$PORT main:app"),
     ],
 )
@@ -101,6 +101,16 @@ def test_each_kind_of_server_listens_on_the_port(tmp_path, files, command):
 def test_a_port_that_cannot_be_passed_is_named(tmp_path, address, port, warning):
     file, draft = drafted(tmp_path, GO | {"main.go": go_main(f"http.ListenAndServe({address}, nil)")})
     assert file["service"]["web"].get("port") == port and warning in draft.warnings[0]
+
+
+def test_a_site_for_a_subpath_is_built_for_the_root(tmp_path):
+    file, _ = drafted(tmp_path, VITE | {"vite.config.js": "base: '/shop/'"})
+    assert "npm run build -- --base=/ && " in file["application"]["build"]
+
+
+def test_a_server_runs_in_the_folder_that_has_its_pages(tmp_path):
+    files = {"site/main.py": "app = FastAPI()\nStaticFiles(directory='static')", "site/static/a.css": ""}
+    assert drafted(tmp_path, files)[0]["service"]["web"]["command"] == f"cd site && uvicorn {HOST} main:app"
 
 
 def test_a_broken_package_file_is_named(tmp_path):

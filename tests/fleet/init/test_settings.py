@@ -109,6 +109,16 @@ def test_a_host_that_django_rejects_is_named(tmp_path, hosts, is_warned):
     assert ("gets 400" in str(draft.warnings)) == is_warned
 
 
+def test_tables_that_only_a_script_creates_are_named(tmp_path):
+    _, draft = drafted(tmp_path, API | {"db.py": "if __name__ == '__main__':\n    with context:\n        db.create_all()"})
+    assert "db.py creates the tables" in str(draft.warnings)
+
+
+def test_alembic_does_not_migrate_the_database_in_its_file(tmp_path):
+    files = {"alembic.ini": "sqlalchemy.url = postgresql+asyncpg://a:b@db/c", "db.py": "os.environ['DATABASE_URL']"}
+    assert "postgresql+asyncpg://%(DB_USER)s" in drafted(tmp_path, API | files)[0]["application"]["release"]
+
+
 def test_migrations_that_a_procfile_leaves_out_are_run(tmp_path):
     file, _ = drafted(tmp_path, API | {"Procfile": "web: uvicorn main:app", "alembic.ini": ""})
     assert file["application"]["release"] == "alembic upgrade head"

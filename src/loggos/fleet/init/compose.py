@@ -70,7 +70,10 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
 
 
 def _memory(project: Project) -> str:
-    return next((size for size, packages in _LARGE_PACKAGES.items() if project.requires(*packages)), "512MiB")
+    for size, packages in _LARGE_PACKAGES.items():
+        if project.requires(*packages) or project.mentions(rf"^import ({'|'.join(packages)})\b"):
+            return size
+    return "512MiB"
 
 
 def _add_variables(draft: Draft, root: Project, project: Project) -> None:
@@ -117,6 +120,8 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
     commands = heroku.read_procfile(project)
     if commands:
         draft.guesses.append(f"The Procfile has the commands: {', '.join(commands)}.")
+    if project.language != "python":
+        draft.put("defaults", "requirements", False, "no Python packages")
     if project.language == "node":
         commands = node.add_node(draft, project, root, commands)
     elif project.language == "go":

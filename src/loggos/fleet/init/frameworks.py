@@ -84,7 +84,10 @@ def _likeliest(paths: Iterable[str]) -> str:
 
 def _data_application(draft: Draft, project: Project) -> dict[str, str]:
     for name, (pattern, template) in _DATA_APPLICATIONS.items():
-        if path := _likeliest(each for each, _ in project.search(pattern) if project.requires(name.lower())):
+        is_imported = project.mentions(rf"^(import|from) {name.lower()}\b")
+        if is_imported and (path := _likeliest(each for each, _ in project.search(pattern))):
+            if not project.requires(name.lower()):  # Their own hosting services install them.
+                _missing_server(draft, project, name.lower())
             draft.guesses.append(f"{path} is a {name} application.")
             if name == "Dash" and (server := re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path])):
                 root = _import_root(draft, project, path)
@@ -103,6 +106,14 @@ def _script(draft: Draft, project: Project) -> dict[str, str]:
         return {}
     draft.guesses.append(f"{path} starts a web server.")
     return {WEB: listening(draft, project, f"python {shlex.quote(path)}")}
+
+
+def _working_folder(project: Project, path: str) -> str:
+    """Return the folder in which a module finds the templates that it names by a relative path, or "" for the project's."""
+    for name in re.findall(r"""directory *= *["']([\w.][\w./-]*)["']""", project.modules[path])[:1]:
+        folders = ("/".join(path.split("/")[:count]) for count in range(path.count("/") + 1))
+        return next((folder for folder in folders if (project.folder / folder / name).is_dir()), "")
+    return ""
 
 
 def _import_root(draft: Draft, project: Project, path: str) -> str:
@@ -133,12 +144,15 @@ def _missing_server(draft: Draft, project: Project, server: str) -> str:
     """Require a server besides the project's requirements. Only its own tool can add one to a lock."""
     package = "uvicorn[standard]" if server == "uvicorn" else server  # The extra provides WebSockets.
     source = application_source(project.folder.resolve())
-    if source is None or source.suffix != ".txt":
+    if source is None:
+        draft.warnings.append(f"The project lists no requirements: add {package} and the others to a requirements.txt.")
+        return server
+    if source.suffix != ".txt":
         draft.warnings.append(f"The requirements name no web server: add {package} to them before you apply.")
         return server
     name = source.relative_to(project.folder.resolve()).as_posix()
     if not project.has(_SERVER_REQUIREMENTS):
-        draft.files[_SERVER_REQUIREMENTS] = f"-r {name}\n{package}\n"
+        draft.files[_SERVER_REQUIREMENTS] = draft.files.get(_SERVER_REQUIREMENTS, f"-r {name}\n") + f"{package}\n"
     draft.put("defaults", "requirements", _SERVER_REQUIREMENTS, f"{name} and {package}")
     draft.guesses.append(f"{name} names no web server, so {_SERVER_REQUIREMENTS} adds {package}.")
     return server
@@ -176,10 +190,12 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
         for path, found in instances or project.search(rf"^def ({_FACTORIES})\("):
             server = _server(project, servers) or _missing_server(draft, project, usual)
             server += _socket_options(project) if server == "gunicorn" else ""
-            target = f"{module_name(path, _import_root(draft, project, path))}:{found[1]}"
+            folder = _working_folder(project, path)
+            target = f"{module_name(path, folder or _import_root(draft, project, path))}:{found[1]}"
             called = {"uvicorn": f"--factory {target}", "waitress-serve": f"--call {target}"}.get(server, f"'{target}()'")
             draft.guesses.append(f"`{found[1]}` in {path} is the web application.")
-            return {WEB: f"{server} {target if instances else called}", **_migrations(draft, project, target)}
+            enter = folder and f"cd {shlex.quote(folder)} && "
+            return {WEB: f"{enter}{server} {target if instances else called}", **_migrations(draft, project, target)}
     return {}
 
 
@@ -202,11 +218,26 @@ def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
         command = f"PYTHONPATH=. bash -e {shlex.quote(scripts[0])}"
     elif files := project.named(r"alembic\.ini"):
         folder = posixpath.dirname(files[0])
-        command = f"cd {shlex.quote(folder)} && alembic upgrade head" if folder else "alembic upgrade head"
+        command = (folder and f"cd {shlex.quote(folder)} && ") + _alembic(draft, project, files[0])
     else:
         return {}
     draft.guesses.append(f"Each release runs the migrations, with `{command}`.")
     return {RELEASE: command}
+
+
+def _alembic(draft: Draft, project: Project, file: str) -> str:
+    """Return the command that migrates the fleet's database, even if only alembic.ini names one."""
+    fixed = re.search(r"(?m)^sqlalchemy\.url *= *(postgres[\w+]*):", project.text(file))
+    scripts = project.texts(*(f"{'*/' * depth}env.py" for depth in range(1, 5)))
+    if not fixed or re.search(r"(?m)^[^#\n]*(set_\w+_option|environ|getenv|settings|create_\w*engine\(|url.\] *=)", scripts):
+        return "alembic upgrade head"
+    draft.guesses.append(f"{file} names a database of its own, so the release replaces that by the fleet's.")
+    url = f"{fixed[1]}://%(DB_USER)s:%(DB_PASSWORD)s@%(DB_ADDRESS)s/%(DB_NAME)s"
+    code = (
+        "import os; from alembic import command, config; own = config.Config('alembic.ini'); "
+        f"own.set_main_option('sqlalchemy.url', '{url}' % os.environ); command.upgrade(own, 'head')"
+    )
+    return f'python -c "{code}"'
 
 
 def add_static_files(draft: Draft, project: Project) -> None:

@@ -49,6 +49,8 @@ def build_steps(draft: Draft, project: Project, root: Project) -> list[str]:
     if script := build_script(project):
         is_old_webpack = re.match(r"\D*[1-4]\.", project.package_table("dependencies").get("react-scripts", ""))
         steps.append(f"{'NODE_OPTIONS=--openssl-legacy-provider ' if is_old_webpack else ''}{tool} run {script}")
+        if project.requires("react-scripts") and project.package.get("homepage"):
+            draft.add_variable("PUBLIC_URL", "/", "in place of the homepage in package.json")
     wanted = project.package_table("engines").get("node") or project.texts(".nvmrc", ".node-version").strip()
     draft.need(" ".join(["Node.js", *wanted.splitlines()[:1], "with npm"]), "package.json")
     return steps
@@ -106,7 +108,7 @@ def add_node(draft: Draft, project: Project, root: Project, commands: dict[str, 
 def site_command(draft: Draft, project: Project, steps: list[str]) -> str:
     """Return the command that serves what a framework or bundler builds, or "". It may add to the build's `steps`."""
     start = project.package_table("scripts").get("start", "")
-    settings = project.texts("next.config.*", "vite.config.*")
+    settings = project.texts("next.config.*", "vite.config.*", "astro.config.*")
     if not build_script(project) or re.search(r"\b(node|nodemon|tsx|ts-node) |(remix|router)-serve", start):
         return ""
     if project.requires("next") and not re.search(r"""(?m)^\s*output: *["']export""", settings):
@@ -120,8 +122,13 @@ def site_command(draft: Draft, project: Project, steps: list[str]) -> str:
         draft.warnings.append("SvelteKit runs in Vite's preview. For production, use @sveltejs/adapter-node and `node build`.")
         return f"npx vite preview {_ADDRESS}"
     tool = next((name for name in _SITE_FOLDERS if project.requires(name)), "")
-    if not tool or (tool in _SINGLE_PAGE and project.requires(*SERVERS)):
+    if not tool or (tool in _SINGLE_PAGE and project.requires(*SERVERS) and project.mentions(SERVES)):
         return ""
+    if base := re.search(r"""\bbase(Path)?:.*["'](/[\w-][^"']*)""", settings):  # as for GitHub Pages
+        if project.package_table("scripts")[build_script(project)].endswith("vite build"):
+            steps[-1] += " -- --base=/" if steps[-1].startswith("npm") else " --base=/"
+        else:
+            draft.warnings.append(f"The site is built for the path {base[2]}, but is served at /: remove that setting.")
     named = re.search(r"""outDir: *["']([\w./-]+)["']|"outputPath": *"([\w./-]+)\"""", settings + project.text("angular.json"))
     folder = (named[1] or named[2]) if named else _SITE_FOLDERS[tool]
     if ':application"' in project.text("angular.json"):
@@ -140,7 +147,7 @@ def _program(draft: Draft, project: Project) -> dict[str, str]:
     files = [*(path for path in serving if path.endswith("js")), *files]
     if watched := re.fullmatch(r"nodemon ([\w./-]+\.[cm]?js)", scripts.get(script, "")):  # It would outlive a crash.
         command = f"node {watched[1]}"
-    elif script:
+    elif script and not (files and _DEVELOPMENT_SERVER.search(scripts[script])):
         command = f"npm run {script}"
         if _DEVELOPMENT_SERVER.search(scripts[script]) or re.search("nodemon|concurrently|watch", scripts[script]):
             draft.warnings.append(f"`{command}` runs `{scripts[script]}`, which is meant for development: correct `command`.")

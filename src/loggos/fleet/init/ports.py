@@ -14,8 +14,9 @@ SERVES: Final = (
     r"|\b(run_app|ui\.run|uvicorn\.run|serve_forever|app\.run|app\.run_server)\(|^serve\("
 )
 _OWN: Final = r"(?:\w+_)?(?:HTTP|SERVER|APP|API|WEB|LISTEN|BACKEND)_"
-_FLAG: Final = (
-    r"""(?:flag\.(String|Int|Uint)(?:Var)?\((?:&[\w.]+, *)?"|add_argument\(["']-(?=-))(-?(?:port|addr|listen|http|bind)[\w-]*)"""
+_FLAG: Final = (  # of Go's flag package, of Cobra, and of argparse
+    r"""(?:(?:[fF]lag\w*|\bfs)(?:\(\))?\.(?:String|Int|Uint)\w*\((?:&[\w.]+, *)?"|add_argument\(["']--)"""
+    r"""((?:(?:http|listen|server|web)[-_.]?)?(?:port|addr|address)|listen|http|bind)["'](, *":)?"""
 )
 _FIXED: Final = (
     r"""(?:listen|Listen\w*|Run|Start)\(\s*["']?(?:[\w.]*:)?(\d{2,5})\b""",
@@ -39,8 +40,8 @@ def listening(draft: Draft, project: Project, command: str) -> str:
         if re.fullmatch(f"({_OWN})?ADDR(ESS)?", name):
             return f"{name}=$LOGGOS_HOST:$PORT {command}"
     for _, found in project.search(_FLAG):
-        is_number = "port" in found[2] and not re.match(r'", *":', found.string[found.end() :])
-        return f"{command} -{found[2]} {'' if is_number else '$LOGGOS_HOST:'}$PORT"
+        is_number = "port" in found[1] and not found[2]
+        return f"{command} --{found[1]} {'' if is_number else '$LOGGOS_HOST:'}$PORT"
     settings = project.texts("config.y*ml", "config.toml", "config/config.*ml", "configs/config.*ml")
     ports = [(path, int(found[1])) for pattern in _FIXED for path, found in project.search(pattern)]
     ports += [("its configuration", int(port)) for port in re.findall(_FIXED[-1], settings)]

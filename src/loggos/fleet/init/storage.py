@@ -13,6 +13,7 @@ from loggos.fleet.init.variables import FOR_DEVELOPERS, Variable
 
 _POSTGRES_DRIVERS: Final = (
     "psycopg", "psycopg2", "psycopg2-binary", "asyncpg", "pg8000", "pg", "postgres", "pg-promise", "pq", "pgx", "pgdriver",
+    "django-heroku", "django-on-heroku",
 )  # fmt: skip
 _OTHER_DATABASES: Final = {
     "MySQL": ("mysqlclient", "pymysql", "mysql-connector-python", "aiomysql", "mariadb", "mysql", "mysql2"),
@@ -26,6 +27,7 @@ _REDIS_CLIENTS: Final = (
 _COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
 _DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_?"
 _URL: Final = re.compile(f"{_DATABASE}(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
+_READS_DATABASE_URL: Final = r"""dj_database_url\.config\(|env\.(dj_)?db(_url)?\((?!\s*["'])|_heroku\.settings\("""
 _PARTS: Final = {
     "HOST": "HOST|HOSTNAME|SERVER", "PORT": "PORT", "USER": "USER|USERNAME", "PASSWORD": "PASS|PASSWORD|PWD",
     "NAME": "NAME|DB|DATABASE", "TLS_MODE": "SSL_?MODE",
@@ -37,6 +39,9 @@ _SQLITE_FILE: Final = (
     r"""(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
 )
 _SQLITE_VARIABLE: Final = re.compile(r"(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
+_MANUAL_SCHEMA: Final = (
+    r"""^if __name__ == .*\n(?:[ \t].*\n|\n){0,8}?.*(create_all|init_db|create_tables)\(|command\(["']init.?db"""
+)
 _VOLUME: Final = "$LOGGOS_VOLUME_DATA"
 
 
@@ -44,7 +49,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     """Provide the variables of databases. `hints` are the values that the project gives them for development."""
     compose = root.texts(*_COMPOSE_FILES) + project.texts(*_COMPOSE_FILES)
     urls = [name for name in variables if _URL.fullmatch(name)]
-    urls += ["DATABASE_URL"] if draft.withdraw_secret("DATABASE_URL") and not urls else []
+    is_implied = draft.withdraw_secret("DATABASE_URL") or project.mentions(_READS_DATABASE_URL)
+    urls += ["DATABASE_URL"] if is_implied and "DATABASE_URL" not in urls else []
     parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
     has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
@@ -64,6 +70,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     elif has_driver:
         draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
     _add_redis(draft, project, variables, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
+    if "python " not in str(draft.get(f"service.{WEB}", "command")) and (path := project.mentions(_MANUAL_SCHEMA)):
+        draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
     uploads = project.mentions(r"^MEDIA_ROOT\b|\bUPLOADS?_(FOLDER|DIR)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile")
     if uploads and not draft.get("defaults", "bucket"):
         draft.warnings.append(

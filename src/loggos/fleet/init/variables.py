@@ -20,9 +20,8 @@ EXAMPLE_FILES: Final = tuple(
 )
 _NAME: Final = r"([A-Z][A-Z0-9_]+)"
 # os.environ, django-environ, environs, python-decouple, Starlette, and a project's own functions such as env_bool
-_PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.|dj_database_url\.)?config(\.\w+)?", re.IGNORECASE)
+_PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.)?config(\.\w+)?", re.IGNORECASE)
 _RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")
-_IMPLIED_NAMES: Final = {"env.db": "DATABASE_URL", "env.db_url": "DATABASE_URL", "dj_database_url.config": "DATABASE_URL"}
 _FALLBACK: Final = r"""(?:["']\]?!? *(?:\|\||\?\?|,)|!? *(?:\|\||\?\?))\s*(?:["'`]([^"'`\n]*)|(?=\S))"""
 _PATTERNS: Final = {
     "python": rf"""(?:env\w*(?:\.\w+)?[(\[]|(?<!\.)config(?:\.\w+)?[(\[])\s*["']{_NAME}(?=["'])""",
@@ -107,7 +106,7 @@ def _read_at(node: ast.AST, path: str, has_library: bool) -> Variable | None:
         return Variable(_literal(node.slice), path, is_required=True) if is_variable(_literal(node.slice)) else None
     if not isinstance(node, ast.Call) or not _PYTHON_READER.fullmatch(reader := _dotted(node.func)):
         return None
-    name = _literal(node.args[0]) if node.args else _IMPLIED_NAMES.get(reader, "")
+    name = _literal(node.args[0]) if node.args else ""
     given = [*node.args[1:2], *(each.value for each in node.keywords if each.arg == "default")]
     default = next((_literal(each) for each in given if _dotted(each) not in ("bool", "int", "str", "list")), None)
     is_required = has_library and _RAISING_READER.fullmatch(reader) is not None
