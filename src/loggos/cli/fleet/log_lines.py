@@ -172,7 +172,7 @@ def print_search(
             read_logs(api, name, task=wanted.task, tail_bytes=1)  # raises the error that names a similar workload
         elif not search.facts.is_known:
             warn(f"there is no workload {name}, and no line of a removed one matches: see `loggos fleet ls --all`")
-    elif not printer.count and not is_following and count != 0 and (wanted.since_us or printer.sums_losses):
+    elif not printer.count and not is_following and count != 0 and (wanted != Filter() or printer.sums_losses):
         is_plain = wanted.texts and select is list and not wanted.ignores_case
         warn("no line matches" + (": --grep takes plain text, unless you add --regex or --ignore-case" if is_plain else ""))
     if is_bounded and search.is_cut:

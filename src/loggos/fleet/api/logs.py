@@ -123,7 +123,7 @@ class LogApi:
                 notes.insert(0, f"node {task.node} does not respond, so the output of its tasks {fate}")
                 has_gap |= task.id not in offsets
             elif _has_run(task) and any(each.is_incomplete for each in pair):
-                notes.insert(0, _loss(task, pair))
+                notes.insert(0, _loss(task, rows.spec.application, pair))
                 has_gap |= any(each.is_incomplete for each in pair[:1])  # of standard output
             elif task.state is TaskState.PENDING and task.reason:
                 notes.append(f"pending. {task.reason}")
@@ -147,10 +147,12 @@ class LogApi:
             return {}
 
 
-def _loss(task: Task, chunks: tuple[LogChunk, ...]) -> str:
+def _loss(task: Task, application: str, chunks: tuple[LogChunk, ...]) -> str:
     if any(each.was_flooded for each in chunks):
         counts = f"loggos fleet logs {task.workload} --task {task.id} --timestamps"
         return f"task {task.id} wrote too fast, so some of its lines were dropped: `{counts}` says when"
+    if application:
+        return f"node {task.node} has deleted the output of some tasks, or had no room for it"
     return f"node {task.node} had no room for the output of some tasks, so it is missing"
 
 

@@ -15,7 +15,7 @@ from loggos.fleet.api.workload_rows import find_rows, name_hint
 from loggos.fleet.applications import scope_of
 from loggos.fleet.logs.entries import Filter, LogArchive, Mode, Page, Position, Query
 from loggos.fleet.logs.messages import Pages, Read
-from loggos.fleet.logs.node_logs import NodeLogs, ReadPage
+from loggos.fleet.logs.node_logs import SILENT, NodeLogs, ReadPage
 from loggos.fleet.logs.policy import known_tasks, query_of, retention_of
 from loggos.fleet.runner.log_text import STREAM_NAMES
 from loggos.fleet.table_rows import TaskState
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
 READS_MAX: Final = 512  # in one call: two for each node that a cluster can have
+ATTEMPTS: Final = 3  # to reach a node that the cluster counts as live, and that may only be busy
+RECENT_MS: Final = 60_000  # after its end, until which a client that follows may learn of a task without stamps
 ARCHIVE_NODES_S: Final = 1.0  # so that a topic without a leader hardly delays a search
 
 
@@ -123,16 +125,24 @@ class LogSearchApi:
                 )
             except (LoggosError, OSError) as error:
                 return Page(failure=str(error) or type(error).__name__)
-        row = self._agent.machine.nodes.get(read.node)
-        if row is None:
+        machine = self._agent.machine
+        if read.node not in machine.nodes:
             return Page(failure="was removed")
-        if call.is_current and not row.is_live:
-            return Page(failure="does not respond")
+        if call.is_current and not self._is_live(read.node):
+            return Page(failure=SILENT)
         if mode in ("follow", "ship") and read.position is None:  # The node is new to the client, which asks again.
             return Page(position=Position(), has_more=True)
-        page = await self._logs.ask(read.node, ReadPage(query, mode, read.position))
-        machine = self._agent.machine
+        for _ in range(ATTEMPTS if call.is_current else 1):
+            page = await self._logs.ask(read.node, ReadPage(query, mode, read.position))
+            if page.failure != SILENT or not self._is_live(read.node):
+                break
+        if mode == "follow":  # The output of earlier tasks was either read, or outside the range.
+            recent = known_tasks(machine, replace(query, since_us=(self._agent.env.clock.wall_ms() - RECENT_MS) * 1000))
+            page = replace(page, unstamped={task.id: task.workload for task in recent if task.id in page.unstamped})
         lost = [number for number in page.absent if (task := machine.tasks.get(number)) and task.started_wall_ms]
         if lost and not query.application:
             return replace(page, note=f"node {read.node} had no room for the output of some tasks, so it is missing")
         return page
+
+    def _is_live(self, node: int) -> bool:
+        return (row := self._agent.machine.nodes.get(node)) is not None and row.is_live

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.client import RunnerClient
 
+SILENT: Final = "does not respond"
 READS_MAX: Final = 4  # at a time, each of which is a process
 READ_TIMEOUT_S: Final = 5.0  # a runner cuts a scan short after a second
 ERASE_TIMEOUT_S: Final = 15.0
@@ -76,7 +77,7 @@ class NodeLogs:
             if UNKNOWN_CALL in str(error) or "does not know the request" in str(error):
                 return Page(unstamped={task.id: task.workload for task in self._known(request.query, node)})
             _, is_refusal, reason = str(error).partition(f"node {node}: ")
-            return Page(failure=f"cannot read its logs ({reason})" if is_refusal else "does not respond")
+            return Page(failure=f"cannot read its logs ({reason})" if is_refusal else SILENT)
 
     def _known(self, query: Query, node: int) -> list[Task]:
         return [task for task in known_tasks(self._agent.machine, query) if task.node == node and not task.is_orphaned]

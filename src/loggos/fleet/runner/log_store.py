@@ -171,7 +171,7 @@ class LogStore:
             yield from self._trim(name, group, limits[name][0], min(limits[name][1], share_bytes), share_tasks)
         expiries_s = [kept.oldest[0] + limits[name][0] / 1000 for name in groups for kept in groups[name].values() if kept.oldest]
         wait_ms = 0 if self._unmeasured else min((min(expiries_s, default=0) - time.time()) * 1000 + 1, CHECK_MS_MAX)
-        self.due_ms = now_ms() + int(wait_ms) if expiries_s or self._unmeasured else 0
+        self.due_ms = now_ms() + max(int(wait_ms), 0) if expiries_s or self._unmeasured else 0
 
     def _limits_of(self, application: str, group: Collection[Kept]) -> tuple[int, int]:
         newest = max(group, key=lambda kept: kept.serial).source
