@@ -86,9 +86,10 @@ class NodeLogs:
         return await self._read_page(request, self._known(request.query, self._agent.config.id))
 
     async def _read_page(self, request: ReadPage, known: list[Task]) -> Page:
-        arguments = {"node": self._agent.config.id, "known": {task.id: task.workload for task in known}}
+        workloads = {task.id: task.workload for task in known}
         async with self._reading:
-            result = await self._runner.log_call("read_page", **msgspec.to_builtins(request), **arguments)
+            arguments = msgspec.to_builtins(request)
+            result = await self._runner.log_call("read_page", node=self._agent.config.id, known=workloads, **arguments)
         return msgspec.convert(result, Page, str_keys=True)
 
     async def erase(self, application: str) -> list[int]:

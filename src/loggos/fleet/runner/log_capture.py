@@ -64,7 +64,7 @@ class Capture:
     def __init__(self, directory: Path, source: LogSource, now_ms: int) -> None:
         self._directory = directory
         self._writers = {stream: LogWriter(directory, stream, keeps_all=bool(source.application)) for stream in STREAM_NAMES}
-        self._gates = {stream: FloodGate(now_ms) for stream in STREAMS if source.drops_floods}
+        self._gates: dict[str, FloodGate] = {stream: FloodGate(now_ms) for stream in STREAMS if source.drops_floods}
         self._losses: dict[tuple[str, str], _Loss] = {}  # that have yet to be reported, by stream and reason
         self.dropped_lines = 0
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -60,7 +60,7 @@ class LogSearch:
         self._filter = wanted
         self._select = select
         self._mode: Mode = "begin" if will_follow else "search"
-        self._paging: dict[str, object] = {}
+        self._paging: dict[str, Any] = {}
         self._sources: list[_Source] = []
         self._following: dict[int, Read] = {}
         self._began_us = 0
@@ -135,8 +135,10 @@ class LogSearch:
             self._note(f"node {read.node} deleted {page.skipped_bytes:,} bytes of output before they were read")
 
     def _call(self, reads: list[Read], wanted: Filter, *, adds_nodes: bool) -> Pages:
-        arguments = {"name": self._name, "filter": wanted, "mode": self._mode, "reads": reads, "adds_nodes": adds_nodes}
-        result = self._api.call("fleet.search_logs", retry_s=OUTAGE_S if self.facts.now_us else 0, **arguments, **self._paging)
+        arguments = {"name": self._name, "filter": wanted, "mode": self._mode, "reads": reads, **self._paging}
+        result = self._api.call(
+            "fleet.search_logs", retry_s=OUTAGE_S if self.facts.now_us else 0, adds_nodes=adds_nodes, **arguments
+        )
         return msgspec.convert(result, Pages, str_keys=True)
 
     def _note(self, note: str) -> None:
