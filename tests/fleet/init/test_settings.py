@@ -119,6 +119,11 @@ def test_alembic_does_not_migrate_the_database_in_its_file(tmp_path):
     assert "postgresql+asyncpg://%(DB_USER)s" in drafted(tmp_path, API | files)[0]["application"]["release"]
 
 
+def test_static_files_are_not_collected_outside_the_project(tmp_path):
+    file, draft = drafted(tmp_path, DJANGO | {"site_/settings.py": "STATIC_ROOT = '/static'"})
+    assert "build" not in file["application"] and "outside the project" in str(draft.warnings)
+
+
 def test_migrations_that_a_procfile_leaves_out_are_run(tmp_path):
     file, _ = drafted(tmp_path, API | {"Procfile": "web: uvicorn main:app", "alembic.ini": ""})
     assert file["application"]["release"] == "alembic upgrade head"

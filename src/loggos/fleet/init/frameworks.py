@@ -249,7 +249,10 @@ def add_static_files(draft: Draft, project: Project) -> None:
         draft.guesses.append(f"django-storages uses the bucket {bucket}. For links that browsers can open, add bucket_url.")
     if not manage_command(project) or draft.get("defaults.env", "DISABLE_COLLECTSTATIC"):
         return
-    if any(project.search(r"\bSTATIC_ROOT\b|_heroku\.settings\(")):
+    if path := project.mentions(r"""^STATIC_ROOT *= *["']/"""):
+        advice = f"Put it below BASE_DIR, and add `{manage_command(project)} collectstatic --noinput` to `build`"
+        draft.warnings.append(f"STATIC_ROOT in {path} is outside the project, where a build's files are not kept. {advice}.")
+    elif any(project.search(r"\bSTATIC_ROOT\b|_heroku\.settings\(")):
         draft.append_command("build", f"{manage_command(project)} collectstatic --noinput")
         draft.guesses.append("The build collects Django's static files.")
         if any(project.search(r"^COMPRESS_OFFLINE *= *(?! |False)")):
