@@ -154,7 +154,7 @@ class _Report:
         elif release.state == "done":
             print()
             for artifact in release.artifacts:
-                if artifact.kind == BUILD and artifact.sha256:
+                if artifact.kind == BUILD and artifact.sha256 and (self._step or artifact.is_reused):
                     verb = "reused" if artifact.is_reused else "stored"
                     print(text.wrapped(f"{self._name}: {verb} the build {describe_artifact(artifact)}", "", "  "))
             print(f"{self._name}: release {release.number} is {text.coloured('done')}")
