@@ -97,6 +97,12 @@ class Draft:
         purpose = "prepares the files that replicas start from" if key == "build" else "runs once, before any replica changes"
         self.put("application", key, " && ".join(steps), purpose)
 
+    def prefix_commands(self, step: str, *keys: str) -> None:
+        """Let the commands under these keys begin with a step, in all tables."""
+        for values in self.tables.values():
+            for key in values.keys() & set(keys):
+                values[key] = (f"{step} && {values[key][0]}", values[key][1])
+
     def render(self) -> str:
         """Return the file's text."""
         notes = [line for warning in self.warnings for line in _comment(f"Check: {warning}")]

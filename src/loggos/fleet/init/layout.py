@@ -90,9 +90,7 @@ def relocate(draft: Draft, root: Project, server: Project, *, is_alone: bool) ->
     if is_alone:
         draft.put("defaults", "code", base, "the folder that is uploaded")
         return
-    for table, values in draft.tables.items():
-        for key in values.keys() & ({"build", "release"} if table == "application" else {"command"}):
-            values[key] = (f"cd {shlex.quote(base)} && {values[key][0]}", values[key][1])
+    draft.prefix_commands(f"cd {shlex.quote(base)}", "build", "release", "command")
     if server.language == "python" and (source := application_source(server.folder.resolve())):
         own = posixpath.relpath(source, server.folder.resolve())
         name = posixpath.normpath(posixpath.join(base, str(draft.get("defaults", "requirements") or own)))
@@ -116,7 +114,7 @@ def add_frontend(draft: Draft, root: Project, server: Project, frontend: Project
         steps.append("rm -rf node_modules")
     enter = [] if base == "." else [f"cd {shlex.quote(base)}"]
     draft.append_command("build", " && ".join([*enter, *steps]), is_first=True)
-    draft.guesses.append(f"The build first builds the frontend in {base}.")
+    draft.guesses.append(f"The frontend in ./{base.removeprefix('.')} is built first.")
     if command:
         _add_site(draft, server, " && ".join([*enter, command]))
     add_public_variables(draft, frontend, has_server=True)

@@ -114,7 +114,10 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
             draft.add_variable(variable, value)
     if any(value != f"${{{prefix}_URL}}" for value in values.values()):
         draft.add_variable("PGSSLMODE", f"${{{prefix}_TLS_MODE}}", "a secured cluster requires TLS")
-        draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
+        if project.language == "node":  # In `env`, this would replace the CA with which the build reaches its registry.
+            draft.prefix_commands(f"export NODE_EXTRA_CA_CERTS=${prefix}_CA_FILE", "command", "release")
+        else:
+            draft.add_variable("PGSSLROOTCERT", f"${{{prefix}_CA_FILE}}")
     other = "To keep another database, remove it and `uses`, and set these as secrets"
     draft.guesses.append(f"[postgres.{name}] provides {', '.join(values)}. It needs PostgreSQL on the nodes. {other}.")
     migrates = draft.get("application", "release") or project.mentions(r"(?i)migrat|create_all|create table|\.sync\(|synchronize")
