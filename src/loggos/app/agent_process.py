@@ -71,9 +71,11 @@ from loggos.operations.workloads.bucket_launch import BucketStep
 from loggos.operations.workloads.code_api import CodeApi
 from loggos.operations.workloads.code_launch import CodeStep, keep_removing_caches
 from loggos.operations.workloads.code_store import CodeStore
+from loggos.operations.workloads.destruction import Destroyer
 from loggos.operations.workloads.history import history_components
 from loggos.operations.workloads.image_api import ImageApi, ImageStep
 from loggos.operations.workloads.measure_host import MeasureHost
+from loggos.operations.workloads.removal_api import RemovalApi
 from loggos.operations.workloads.renewal import TaskRenewal
 from loggos.operations.workloads.volume_copies import VolumeCopies
 
@@ -158,7 +160,9 @@ class AgentProcess(NodeChild):
         agent.env.spawner.spawn(release_sole_primaries(agent, self.databases), "sole primaries")
         agent.env.spawner.spawn(keep_instances_informed(self._host), "Redis instances")
         others = [self.log_search, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
-        return [*history, *databases, upgrades, *others]
+        volumes = next(component for component in components if isinstance(component, VolumeApi))
+        removals = RemovalApi(agent, Destroyer(agent, runner, self.code_store, self._certificates, self.node_logs), volumes)
+        return [*history, *databases, upgrades, removals, *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""

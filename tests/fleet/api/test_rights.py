@@ -24,22 +24,25 @@ pytestmark = pytest.mark.process
 # The right that each route needs, stated independently of the server's tables.
 ROUTE_RIGHTS = {
     "user": "hello service.watch",
-    "view": "app.list app.show app.changes certificate.list certificate.readiness db.archive volume.list"
+    "view": "app.inventory app.list app.show app.changes certificate.list certificate.readiness db.archive volume.list"
     " fleet.list fleet.show fleet.revisions fleet.node secret.list history.current history.query plan.inputs"
     " service.headroom db.upgrade_status objectives.standing db.rotation db.statements",
     "exec": "exec.target exec.open exec.read exec.write exec.close db.drill db.session",
     "logs": "fleet.search_logs fleet.logs",
-    "submit": "fleet.apply fleet.scale fleet.revert fleet.stop fleet.start secret.set secret.remove code.target code.upload"
-    " volume.copy volume.restore db.flush db.base_backup db.plan_restore db.delete_archive"
-    " secret.change plan.keep certificate.retry fleet.restart app.revert app.stop image.targets plan.release"
-    " db.upgrade db.revert_upgrade db.confirm_upgrade"
-    " volume.remove db.switchover db.rotate measure.start measure.follow measure.stop",
+    # These change what runs, and delete nothing. fleet/removal/losses.py and the secrets' routes ask for submit where they would.
+    "deploy": "fleet.apply fleet.revert fleet.start fleet.restart app.revert app.start app.maintenance app.promotable"
+    " secret.set secret.change code.target code.upload image.targets plan.release"
+    " fleet.stop app.stop app.destroy",  # these three only for a preview or a temporary task (tests/fleet/removal)
+    "submit": "fleet.scale fleet.resume fleet.erase_logs secret.remove plan.keep certificate.retry"
+    " volume.copy volume.restore volume.remove db.flush db.base_backup db.plan_restore db.delete_archive"
+    " db.upgrade db.revert_upgrade db.confirm_upgrade db.switchover db.rotate measure.start measure.follow measure.stop",
 }
 ADMITTED = {
-    "user": {"user", "view", "logs", "submit", "exec"},
-    "view": {"view", "logs", "submit", "exec"},
+    "user": {"user", "view", "logs", "deploy", "submit", "exec"},
+    "view": {"view", "logs", "deploy", "submit", "exec"},
     "exec": {"exec"},
-    "logs": {"logs"},
+    "logs": {"logs", "deploy"},
+    "deploy": {"deploy", "submit"},
     "submit": {"submit"},
 }
 INVALID = b'{"invalid, so that an admitted call does nothing": 1}'
@@ -71,7 +74,7 @@ def test_without_users_submitting_and_logs_need_the_token(fleet):
     token = read_token(path, fleet.apis[0])
     assert Path(path).stat().st_mode & 0o777 == 0o600 and fleet.apis[0].startswith("127.")
     for route, right in rights_of_routes(fleet).items():
-        without = 403 if right in ("logs", "submit", "exec") else 400
+        without = 403 if right in ("logs", "deploy", "submit", "exec") else 400
         assert [status_of(fleet, route, each) for each in ("", "Bearer " + "0" * 64, token)] == [without, without, 400], route
 
 

@@ -10,7 +10,7 @@ from loggos.fleet.commands import DeleteVolumes, SeedDatabase, SetSecret, Stop
 from loggos.fleet.removal.commands import SHARED, DestroyApplication, ReportDestruction, RevertKeepingSecrets
 from loggos.fleet.removal.losses import losses
 from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.workloads import Kind, Postgres, Redis, SecretRef, VolumeSpec
+from loggos.fleet.workloads import Kind, LogRetention, Postgres, Redis, SecretRef, VolumeSpec
 from loggos.security.grants import Operation, Principal, ResourceType
 from tests.fleet.machine.test_volumes import VolumeWorld
 from tests.fleet.machine.world import service
@@ -69,6 +69,7 @@ def test_only_a_change_that_deletes_data_is_a_loss():
         replace(CACHE, redis=Redis((("maxmemory-policy", "allkeys-lru"),))): "evict",
         replace(CACHE, resources=replace(CACHE.resources, memory_mib=1)): "evict",
         replace(WEB, volumes=(VolumeSpec("data"),)): "turn off the backup",
+        replace(WEB, logs=LogRetention(keep_ms=3_600_000)): "fewer logs",
         replace(WEB, kind=Kind.TASK, is_temporary=True): "temporary",
     }
     for spec, expected in cases.items():

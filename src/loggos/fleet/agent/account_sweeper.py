@@ -13,8 +13,15 @@ from loggos.fleet.runner.settings import APPLICATION_PREFIX
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.client import RunnerClient
+    from loggos.fleet.tables import FleetTables
 
 RETRY_S: Final = 30.0  # while the runner is absent, or still has a task of such an account
+
+
+def kept_accounts(tables: FleetTables) -> list[str]:
+    """Return the accounts of the applications and databases that exist."""
+    databases = [account_of(spec) for spec in map(tables.spec_of, tables.workloads) if is_database(spec)]
+    return [APPLICATION_PREFIX + name for name in sorted(tables.applications.keys())] + databases
 
 
 async def sweep_accounts(agent: Agent, runner: RunnerClient) -> None:
@@ -27,9 +34,8 @@ async def sweep_accounts(agent: Agent, runner: RunnerClient) -> None:
     while True:
         has_changed.clear()
         kept = set(agent.machine.applications.keys())
-        databases = [account_of(spec) for spec in map(agent.machine.spec_of, agent.machine.workloads) if is_database(spec)]
         try:
-            is_done = await runner.keep_accounts([APPLICATION_PREFIX + name for name in sorted(kept)] + databases)
+            is_done = await runner.keep_accounts(kept_accounts(agent.machine))
         except RunnerUnavailableError:  # which the node's monitor reports
             is_done = False
         await (has_changed.wait() if is_done else asyncio.sleep(RETRY_S))

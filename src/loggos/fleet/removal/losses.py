@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from loggos.fleet.applications import is_released
+from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.postgres.names import SEED_PREFIX
 
@@ -19,6 +21,11 @@ if TYPE_CHECKING:
 def losses(tables: FleetTables, wanted: WorkloadSpec) -> Iterator[str]:
     """Yield what applying a specification would give up, in words that can follow "may not"."""
     name = wanted.name
+    if is_released(wanted) and not wanted.is_temporary and wanted.application in tables.applications:
+        kept, logs = retention_of(tables, wanted.application), wanted.logs or DEFAULT_RETENTION
+        is_shorter = (logs.keep_ms or DEFAULT_RETENTION.keep_ms) < kept.keep_ms
+        if is_shorter or (logs.size_mib or DEFAULT_RETENTION.size_mib) < kept.size_mib:
+            yield f"keep fewer logs of {wanted.application}"
     workload = tables.workloads.get(name)
     if workload is None or workload.is_removed:
         if tables.secret_version(SEED_PREFIX + name):  # its settings are gone, so the others cannot be compared with them

@@ -15,6 +15,7 @@ from loggos.fleet.applications import is_release_command
 from loggos.fleet.buckets import s3_servers
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.runner.layout import Layout
+from loggos.operations.workloads.stored_data import provide_bucket
 from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES, s3_variables
 from loggos.security.access_keys import derived_secret
 from loggos.security.credentials import SECRET_BYTES
@@ -49,7 +50,7 @@ class BucketStep:
         endpoint = self._nearest_endpoint()
         if spec.bucket_url and not is_release_command(spec):  # the first one runs before the host has a certificate
             endpoint = spec.bucket_url
-        await self._store.in_thread(lambda files: files.ensure_bucket(bucket))
+        await self._store.in_thread(lambda files: provide_bucket(files, bucket, spec.application if spec.bucket else ""))
         variables = s3_variables(endpoint, *await self._access_key(task, spec, bucket))
         variables["AWS_STORAGE_BUCKET_NAME"] = bucket
         if self._trusted_cas is not None:

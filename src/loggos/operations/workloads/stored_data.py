@@ -1,0 +1,80 @@
+"""Finds and deletes what Loggos files and the znodes hold for an application. All functions block.
+
+A bucket belongs to an application only if Loggos created it for that application, and no other workload has ever started with it.
+An extended attribute records that, so it outlasts the application's rows and is part of backups. Only the nodes can set it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.applications import prefix_of
+from loggos.fleet.buckets import bucket_problem
+from loggos.fleet.managed.registry import DATABASES
+from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
+from loggos.fleet.removal.views import Item
+from loggos.fleet.volumes.copies import COPIES_FOLDER
+
+if TYPE_CHECKING:
+    from kazoo.client import KazooClient
+
+    from loggos.client.files.webhdfs import WebHdfs
+    from loggos.operations.workloads.code_store import StoredArchives
+
+CREATOR: Final = "trusted.loggos.application"
+
+
+def provide_bucket(store: StoredArchives, bucket: str, application: str) -> None:
+    """Create a bucket for a workload of an application, or of none for "", and keep the record of its creator true."""
+    is_absent = not store.has_bucket(bucket)
+    store.ensure_bucket(bucket)
+    mark = {"xattr.name": CREATOR}
+    with suppress(PermissionError):  # a node without TLS may not be believed; it has then created no bucket either
+        if is_absent and application:
+            with suppress(OSError):  # another task was first. A bucket without the record is only kept
+                store.files.set("SETXATTR", f"/{bucket}", flag="CREATE", **mark, **{"xattr.value": _encoded(application)})
+        if _creator(store.files, f"/{bucket}") not in (None, _encoded(application), _encoded("*")):
+            store.files.set("SETXATTR", f"/{bucket}", flag="REPLACE", **mark, **{"xattr.value": _encoded("*")})
+
+
+def _encoded(text: str) -> str:
+    return f"0x{text.encode().hex()}"
+
+
+def _creator(files: WebHdfs, path: str) -> str | None:
+    return next((each["value"] for each in files.get("GETXATTRS", path, encoding="HEX") if each["name"] == CREATOR), None)
+
+
+def stored_items(files: WebHdfs, application: str, databases: Collection[str]) -> Iterator[Item]:
+    """Yield an application's archives, buckets and copies of volumes, by their paths. `databases` are those that are known."""
+    archives = {archive_bucket(name) for name in databases}
+    for path, status in list(files.listing("/")):
+        name = path.removeprefix("/")
+        if name in archives or name.startswith(ARCHIVE_PREFIX + prefix_of(application)):
+            yield Item("archive", path, size_of(files, path))
+        elif status["type"] == "DIRECTORY" and not bucket_problem(name):
+            with suppress(FileNotFoundError):
+                if _creator(files, path) == _encoded(application):
+                    yield Item("bucket", path, size_of(files, path))
+    for path, status in files.listing(COPIES_FOLDER) if files.look(COPIES_FOLDER) else ():
+        if path.startswith(f"{COPIES_FOLDER}/{prefix_of(application)}"):
+            yield Item("volume's copy", path, status["length"])
+
+
+def size_of(files: WebHdfs, path: str) -> int | None:
+    """Return the bytes in a directory, or None if it does not exist."""
+    try:
+        return int(files.get("GETCONTENTSUMMARY", path)["length"])
+    except FileNotFoundError:
+        return None
+
+
+def delete_znodes(znodes: KazooClient, application: str) -> None:
+    """Delete the znodes of an application's databases. Raises KazooException unless they are gone."""
+    for start in filter(None, (kind.znodes(prefix_of(application)) for kind in DATABASES)):
+        parent, _, prefix = start.rpartition("/")
+        for child in znodes.get_children(parent) if znodes.exists(parent) else ():
+            if child.startswith(prefix):
+                znodes.delete(f"{parent}/{child}", recursive=True)
