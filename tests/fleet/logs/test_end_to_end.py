@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.fleet.cli.kit import Commands
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -23,7 +24,9 @@ cron = "0 0 1 1 *"
 """
 
 
-def test_logs_have_times_a_past_and_an_end(loggos):
+def test_logs_have_times_a_past_and_an_end(fleet, capsys, tmp_path):
+    loggos = Commands(fleet, capsys, tmp_path)
+
     def apply(word, service="web", logs=""):
         loggos.apply(FILE.format(word=word, service=service, logs=logs))
         wait_for(lambda: any("JSONDecodeError" in line["text"] for line in found(f"till.{service}")), "the traceback")
