@@ -82,7 +82,7 @@ def test_an_application_is_scaled_closed_stopped_and_started(loggos, fleet, tmp_
     loggos("fleet", "scale", "inn.worker", "2")
     loggos("fleet", "stop", "inn.report")
     said = apply("--dry-run").text
-    assert "inn.worker: would stay scaled to 2 replicas" in said and "inn.report: would stay stopped" in said
+    assert "inn.worker: would stay at 2 replicas" in said and "inn.report: would stay stopped" in said
     assert "inn.worker was scaled to 2 replicas" in loggos("fleet", "show", "inn").text
 
     assert loggos("fleet", "maintenance", "inn", "on", "--json").json["confirmed"] == [1, 2, 3]
@@ -101,11 +101,14 @@ def test_an_application_is_scaled_closed_stopped_and_started(loggos, fleet, tmp_
     assert served() == {(503, "back soon")}
     assert "inn is stopped" in loggos("fleet", "maintenance", "inn", "off").err
     assert served() == {(503, "sorry")}
+    loggos("fleet", "stop", "proxy")
     ran = (tmp_path / "ran").read_text()
     said = loggos("fleet", "start", "inn").text
     assert "release 4 is done" in said and "`loggos fleet start inn.report` starts it" in said
     assert states() == {"inn.web": 1, "inn.worker": 2} and (tmp_path / "ran").read_text() == ran
+    fleet.ready("proxy", 3)
     wait_for(lambda: served() == {(200, "two")}, "the site")
+    assert {each["action"] for each in apply("--json").json["applied"]} == {"unchanged"}
     assert "nothing is started" in loggos("fleet", "start", "inn").out
 
     assert "when it is next due" in loggos("fleet", "start", "inn.report").text

@@ -48,7 +48,9 @@ def applied_lines(applied: Applied, *, is_dry_run: bool) -> Iterator[str]:
     name = applied.name
     for choice in applied.kept:
         advice = f"`loggos fleet start {name}` starts it" if choice.is_stop else "`replicas` in the file would override that"
-        yield text.wrapped(f"{name}: {'would stay' if is_dry_run else 'stays'} {_described(choice)}; {advice}", "", "  ")
+        state = "stopped" if choice.is_stop else f"at {counted(choice.replicas, 'replica')}"
+        what = f"{'would stay' if is_dry_run else 'stays'} {state}, as chosen {_by(choice.user, choice.wall_ms)}"
+        yield text.wrapped(f"{name}: {what}; {advice}", "", "  ")
     for choice in applied.overridden:
         what = "starts it" if choice.is_stop else "sets the count from the file"
         verb = "would override" if is_dry_run else "overrides"

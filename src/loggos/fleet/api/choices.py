@@ -15,6 +15,8 @@ from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.applications import Deploy, prefix_of
 from loggos.fleet.choices.rows import Pages, Resume, SetMaintenance, StartApplication
 from loggos.fleet.choices.rules import choices_of, outlasts
+from loggos.fleet.commands import Apply
+from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.release_rules import declared_replicas
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import WorkloadSpec
@@ -74,8 +76,11 @@ class ChoiceApi:
         self._require("start", name)
         if machine.applications[name].is_stopped:
             databases = [machine.revisions[each.name, each.revision] for each in machine.databases_to_start(name)]
-            for revision in (*databases, *machine.checked_start(name)):
+            members = machine.checked_start(name)
+            for revision in (*databases, *members):
                 require_rights_to_run(access, call, revision)
+            if proxy := missing_proxy(machine, [each.spec for each in members]):
+                await commit(self._context, Apply(tuple(proxy), user=call.principal.name))
             await commit(self._context, StartApplication(name, call.principal.name))
             access.record_administration(call.principal, "fleet start", call.client, application=name)
         latest = machine.releases_of(name)[-1]

@@ -48,14 +48,12 @@ from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.projects import is_same_project, merged
-from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.proxy.service import proxy_among
-from loggos.fleet.proxy.table import default_proxy
+from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.release_rules import declared_replicas, left_out, needs_command, owned_names, owners_term
 from loggos.fleet.route_owners import site_owners
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.table_rows import Workload
-from loggos.fleet.workloads import Kind, QueueSpec, SecretRef, WorkloadSpec
+from loggos.fleet.workloads import Kind, QueueSpec, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 
@@ -216,7 +214,7 @@ class WorkloadApi:
         arguments = variation.arguments
         project, refusals = self._claim(arguments)
         user = call.principal.name
-        command = Deploy((*specs, *self._missing_proxy(specs)), arguments.queues, user, project, owners_term(machine, specs))
+        command = Deploy((*specs, *missing_proxy(machine, specs)), arguments.queues, user, project, owners_term(machine, specs))
         if self._context.log.level >= RELEASES_LEVEL:
             command = variation.completed(msgspec.structs.replace(command, commit=arguments.commit))
             refusals = refusals or list(variation.refusals(command))
@@ -301,18 +299,6 @@ class WorkloadApi:
             runs_command=any(is_release_command(spec) and needs_command(machine, spec) for spec in own),
             removed=tuple(left_out(machine, application, (spec.name for spec in own))),
         )
-
-    def _missing_proxy(self, specs: tuple[WorkloadSpec, ...]) -> list[WorkloadSpec]:
-        """Return the proxy if these services need one and none runs. That takes no right, since the caller cannot shape it."""
-        if not any(spec.proxied for spec in specs) or proxy_among(specs):
-            return []
-        proxy = self._context.machine.workloads.get(PROXY)
-        if proxy is None or proxy.is_removed:
-            return [default_proxy()]
-        if not proxy.is_stopped and proxy.failed != proxy.revision:
-            return []
-        spec = self._context.machine.spec_of(proxy)  # its certificate may have been renewed since
-        return [msgspec.structs.replace(spec, secrets=tuple(SecretRef(each.name) for each in spec.secrets))]
 
     def _predict(self, spec: WorkloadSpec, user: str) -> Applied:
         machine = self._context.machine

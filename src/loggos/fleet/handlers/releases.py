@@ -188,12 +188,21 @@ class ReleaseHandlers(WorkloadHandlers):
         self._abandon(application.name, application.current, ReleaseState.SUPERSEDED, stamps)
         for name, number in release.members:
             spec = self.revisions[name, number].spec
-            if is_release_command(spec):
+            if release.starts and not is_lasting(spec):
+                self._switch(name, number, release, index, stamps, resumes=self._has_nothing_to_run(spec, number))
+            elif is_release_command(spec):
                 self._switch(name, number, release, index, stamps, resumes=False)
             else:
                 self._take_revision(name, number, release, index, stamps, resumes=is_lasting(spec) and name not in known)
         self._update_application(application.name, index, pending=0, current=release.number)
         return release
+
+    def _has_nothing_to_run(self, spec: WorkloadSpec, number: int) -> bool:
+        """Return whether a task may count as started again. One that has not succeeded stays stopped, so that `apply` runs it."""
+        workload = self.workloads.get(spec.name)
+        if workload is None or workload.is_removed:
+            return False
+        return is_release_command(spec) or bool(self._successful_run(replace(workload, revision=number)))
 
     def _take_revision(self, name: str, number: int, release: AppRelease, index: Index, stamps: Stamps, *, resumes: bool) -> None:
         spec = self.revisions[name, number].spec

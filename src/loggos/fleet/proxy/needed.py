@@ -1,0 +1,29 @@
+"""The proxy that starts together with a routed service. That takes no right, since the caller cannot shape it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.proxy.service import proxy_among
+from loggos.fleet.proxy.table import default_proxy
+from loggos.fleet.workloads import SecretRef, WorkloadSpec
+
+if TYPE_CHECKING:
+    from loggos.fleet.tables import FleetTables
+
+
+def missing_proxy(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> list[WorkloadSpec]:
+    """Return the proxy if these services need one and none runs."""
+    if not any(spec.proxied for spec in specs) or proxy_among(specs):
+        return []
+    proxy = tables.workloads.get(PROXY)
+    if proxy is None or proxy.is_removed:
+        return [default_proxy()]
+    if not proxy.is_stopped and proxy.failed != proxy.revision:
+        return []
+    spec = tables.spec_of(proxy)  # its certificate may have been renewed since
+    return [replace(spec, secrets=tuple(SecretRef(each.name) for each in spec.secrets))]
