@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import asdict, replace
 
+from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.logs.entries import Filter, Page, Query, packed
 from loggos.fleet.logs.messages import Pages, Read
 from loggos.fleet.runner.interface import LogSource
@@ -55,16 +56,24 @@ class Fleet:
         self.down: set[int] = set()
         self.archive: list = []
         self.archive_reads = 0
+        self.raw: dict[int, bytes] = {}  # the standard output of the ended tasks of an older runner
 
     def search(self, *, will_follow: bool = False, **wanted: object) -> LogSearch:
         return LogSearch(self, "shop.", Filter(**wanted), will_follow=will_follow)
 
-    def call(self, route, *, retry_s, name, filter, mode, reads, adds_nodes, **paging):
+    def call(self, route, *, retry_s, name, **arguments):
+        result = self._search(**arguments) if route == "fleet.search_logs" else self._raw(**arguments)
+        return json.loads(msgspec.json.encode(result))
+
+    def _raw(self, task, cursor):
+        return Logs((Output(task, 0, "stdout", self.raw[task], 0, 0),), LogCursor(), True, False, True)
+
+    def _search(self, filter, mode, reads, adds_nodes, **paging):
         query = replace(SHOP, **asdict(filter), **paging)
         reads = [*reads, *(Read(node) for node in self.nodes if adds_nodes and node not in {read.node for read in reads})]
         pages = tuple((read, self._page(query, mode, read)) for read in reads)
         archived = tuple({entry.node for entry in self.archive})
-        return json.loads(msgspec.json.encode(Pages(pages, T0, True, False, archived=archived)))
+        return Pages(pages, T0, True, False, archived=archived)
 
     def _page(self, query: Query, mode: str, read: Read) -> Page:
         query = replace(query, after=read.after, until_us=min(query.until_us, read.until_us))
@@ -74,4 +83,4 @@ class Fleet:
             return Page(packed(sorted(entries, key=lambda entry: entry.key, reverse=query.is_backward)))
         if read.node in self.down:
             return Page(failure="does not respond")
-        return self.nodes[read.node].page(query, mode, read.position)
+        return replace(self.nodes[read.node].page(query, mode, read.position), unstamped=dict.fromkeys(self.raw, "shop.web"))

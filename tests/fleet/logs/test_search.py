@@ -112,6 +112,18 @@ def test_what_a_node_deleted_for_space_is_named_or_read_from_the_topic_once(tmp_
     assert texts(search.entries()) == ["last"] and "node 1 has deleted older lines for lack of space" in search.notes[0]
 
 
+def test_output_of_an_older_runner_comes_first_without_a_time(tmp_path):
+    fleet = Fleet(node := Node(tmp_path))
+    fleet.raw = {1: b"old\nError: x\n    at f\nno end"}
+    node.start(2).write(b"stamped\n", T0)
+    search = fleet.search()
+    found = [(entry.time_us, entry.text) for entry in search.entries()]
+    assert found == [(0, "old"), (0, "Error: x\n    at f"), (0, "no end"), (T0, "stamped")] and "older runner" in search.notes[0]
+    assert texts(fleet.search(texts=("at f",)).entries()) == ["Error: x\n    at f"]
+    search = fleet.search()
+    assert texts(search.last(1)) == ["stamped"] and search.is_cut and not search.notes
+
+
 def test_a_time_of_day_that_has_yet_to_come_is_yesterdays():
     now_ms = parse_moment("2026-01-15 09:00", 0)
 

@@ -73,19 +73,21 @@ class LogSearch:
         """Yield all entries that exist at the call, oldest first. Those without a time come before the others."""
         merged = self._merged(is_backward=False)
         for task in self._unstamped.values():
-            yield from self._read_unstamped(task)
+            yield from self._note_unstamped(self._read_unstamped(task))
         yield from merged
 
     def last(self, count: int) -> list[Entry]:
         """Return the entries with the last `count` lines, oldest first. Streams without times each give that many."""
         self._paging = {"entries_max": 0 if self._filter.texts or self._select is not list else count + 1}
         found = self._take(self._merged(is_backward=True), count)
-        is_short = not self.is_cut
         for task in reversed(self._unstamped.values()):
             entries = self._read_unstamped(task)
-            for stream in ("stderr", "stdout") if is_short or not task.has_ended else ():
+            if task.has_ended and sum(entry.raw.count("\n") + 1 for entry in found) >= count:
+                self.is_cut |= bool(entries)
+                continue
+            for stream in ("stderr", "stdout"):
                 found += self._take((entry for entry in reversed(entries) if entry.stream == stream), count)
-        return found[::-1]
+        return self._note_unstamped(found[::-1])
 
     def _take(self, entries: Iterator[Entry], count: int) -> list[Entry]:
         taken: list[Entry] = []
@@ -118,7 +120,8 @@ class LogSearch:
         """After `entries` or `last`, yield what is written later, until no task can write any more."""
         while True:
             stamped = self.poll(self.cursor)
-            yield [*(entry for task in self._unstamped.values() for entry in self._read_unstamped(task)), *stamped]
+            others = [entry for task in self._unstamped.values() for entry in self._read_unstamped(task)]
+            yield self._note_unstamped(others) + stamped
             if not any(page.has_more for _, page in self.facts.pages):
                 if self.facts.is_finished:
                     return
@@ -213,9 +216,12 @@ class LogSearch:
         entries = [entry for entry in task.read(will_follow=self._mode != "search") if self._filter.admits_text(entry)]
         for note in task.notes:
             self._note(note)
-        if entries := self._select(entries):
+        return self._select(entries)
+
+    def _note_unstamped(self, entries: list[Entry]) -> list[Entry]:
+        for node in sorted({entry.node for entry in entries if not entry.time_us}):
             why = "were captured by an older runner, so they have no time, come first, and may be outside the range"
-            self._note(f"some lines of node {task.node} {why}. `loggos restart` on that node renews its runner")
+            self._note(f"some lines of node {node} {why}. `loggos restart` on that node renews its runner")
         return entries
 
 

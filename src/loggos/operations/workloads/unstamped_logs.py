@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from http import HTTPStatus
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import LogCursor
@@ -16,7 +16,7 @@ from loggos.operations.workloads.logs import read_logs
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
 
-READS_MAX = 200  # at a time: enough for the 16 MiB that such a shim keeps, so a task that writes on cannot prolong it
+READS_MAX: Final = 200  # at a time: enough for the 16 MiB that such a shim keeps, so a task that writes on cannot prolong it
 
 
 class UnstampedTask:
@@ -28,7 +28,7 @@ class UnstampedTask:
         self._task = task
         self._cursor: LogCursor | None = None
         self._unread = {"stdout": bytearray(), "stderr": bytearray()}
-        self.node = node
+        self._node = node
         self.notes: list[str] = []
         self.has_ended = False
 
@@ -41,7 +41,7 @@ class UnstampedTask:
         for stream, data in self._unread.items():
             end = data.rfind(b"\n") + 1 if will_follow and not self.has_ended else len(data)
             texts = [part.removesuffix(b"\n").decode(errors="backslashreplace") for part in _split(bytes(data[:end]))]
-            entries += [Entry(0, self._task, stream, 0, self.node, self._workload, 0, text) for text in texts]
+            entries += [Entry(0, self._task, stream, 0, self._node, self._workload, 0, text) for text in texts]
             del data[:end]
         return entries
 
