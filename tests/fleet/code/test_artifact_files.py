@@ -35,6 +35,7 @@ def test_an_unpacked_build_equals_the_builders_folder(tmp_path: Path) -> None:
     (source / "server").chmod(0o700)
     (source / "empty").mkdir(0o500)
     (source / "own").symlink_to(source / "server")
+    (source / "far").symlink_to("x" * 200)
     (source / "system").symlink_to("/bin/sh")
     os.link(source / "server", source / "hard")
     os.mkfifo(source / "pipe")

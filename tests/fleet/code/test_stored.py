@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 from pathlib import Path
 
 import psutil
@@ -11,9 +12,13 @@ import pytest
 
 from tests.cli.kit import loggos
 from tests.fleet.code.machines import serving
-from tests.fleet.code.projects import write_files
+from tests.fleet.code.projects import write_files, write_wheel
+from tests.fleet.runner.harness import managed_runner, may_change_users
+from tests.fleet.runner.test_accounts import CAPABILITIES, NODE, reachable
 from tests.fleet.running import RunningFleet
+from tests.keys.nodes import http, running_node
 from tests.operations.backup.test_restored_fleet import PASSPHRASE, running
+from tests.reserved_ports import free_ports
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -32,6 +37,7 @@ healthy_after = 0
 [service.worker]
 command = 'echo $(cat built) $(tiny) > $EFFECTS/task-$LOGGOS_TASK; exec sleep 600'
 healthy_after = 0
+{worker}
 """
 BUILD = """
 echo $LOGGOS_TASK $PPID >> $EFFECTS/builds
@@ -44,12 +50,15 @@ echo "$LOGGOS_TASK-$API_URL" > built
 
 
 class Shop:
+    keys = worker = ""  # further ones of the application and of that service
+
     def __init__(self, fleet: RunningFleet, root: Path) -> None:
         self.fleet, self.folder, self.effects = fleet, root / "shop", root / "effects"
         self.effects.mkdir(exist_ok=True)
 
-    def apply(self, *words: str, keys: str = "", code: int = 0, **files: str) -> str:
-        write_files(self.folder, {"fleet.toml": FILE.format(effects=self.effects, keys=keys), "build.sh": BUILD, **files})
+    def apply(self, *words: str, code: int = 0, **files: str) -> str:
+        file = FILE.format(effects=self.effects, keys=self.keys, worker=self.worker)
+        write_files(self.folder, {"fleet.toml": file, "build.sh": BUILD, **files})
         done = self.fleet.cli("fleet", "apply", *words, cwd=self.folder, check=False)
         print(done.stdout + done.stderr)
         assert done.returncode == code
@@ -129,8 +138,9 @@ def test_a_build_outlasts_its_agent_and_is_repeated_only_on_request(tmp_path: Pa
 
     with running(tmp_path / "data") as fleet:
         shop = Shop(fleet, tmp_path)
+        shop.keys, shop.worker = "build_variables = []", 'volumes.data = { backup = "test -e built" }'
         (shop.effects / "hold").touch()
-        shop.apply("--detach", keys="build_variables = []")
+        shop.apply("--detach")
         os.kill(int(wait_for(shop.builds, "the first build")[0][1]), 9)  # Another task takes the claim of a builder that dies.
         wait_for(lambda: len(shop.builds()) == 2, "the second build")
         (agent,) = wait_for(agents, "the agent")
@@ -140,12 +150,47 @@ def test_a_build_outlasts_its_agent_and_is_repeated_only_on_request(tmp_path: Pa
         wait_for(lambda: shop.releases()[-1]["state"] == "done", "the release")
 
         assert "reused the build" in shop.set_secret("API_URL", "ignored")
-        assert "stored the build" in shop.apply("--rebuild", keys="build_variables = []")
+        assert "stored the build" in shop.apply("--rebuild")
         rebuilt = shop.served()
         assert rebuilt != first and rebuilt.endswith("-ignored")
-        assert "web: unchanged" in shop.apply(keys="build_variables = []")
+        assert "web: unchanged" in shop.apply()
+
+        fleet.call("volume.copy", name="shop.worker")  # Its command is prepared like the replica that is already running.
 
         (cache,) = tmp_path.rglob("applications/shop")
         assert (cache / "build/xdg/kept").exists()
         fleet.cli("fleet", "stop", "shop", "--remove")
         wait_for(lambda: not cache.exists(), "the removal of the cache")
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not may_change_users(), reason="cannot run processes as other users")
+def test_an_account_stores_its_artifacts_and_gets_them_back_on_an_emptied_node(tmp_path: Path) -> None:
+    client, console, peer, api = free_ports(4)
+    config = f"""
+        id = 1
+        data = "state"
+        voters.1 = "127.0.0.1:{peer}"
+        ports = {{ zookeeper = {client}, console = {console} }}
+        files = {{ port = 0, replication = 1 }}
+        fleet = {{ port = {api}, runner = "external", directory = "{tmp_path}/runner" }}
+    """
+    file = '[application]\nname = "shop"\nbuild = "echo $LOGGOS_TASK $(id -un) > built"\n[service.web]\ncommand = "sleep 600"'
+    files = {"fleet.toml": f"{file}\ncpu = 0.01\nhealthy_after = 0", "requirements.txt": "--no-index\n-f .\ntiny"}
+    write_wheel(write_files(tmp_path / "shop", files), "tiny", "1.0")
+    fleet = RunningFleet([{"zookeeper": f"127.0.0.1:{client}", "fleet": "", "proxy": ""}])
+    wrapper = [*reachable(tmp_path), "setpriv", "--no-new-privs", f"--bounding-set={CAPABILITIES}"]
+
+    def seen() -> list[str]:
+        return fleet.cli("fleet", "exec", "shop", "--", "sh", "-c", "cat built; tiny").stdout.split()
+
+    with fleet.api, managed_runner(tmp_path / "runner", wrapper, node_uid=NODE) as runner, running_node(tmp_path, config):
+        wait_for(lambda: '"limits"' in http(console, "/status")[1] and http(console, "/health/files")[0] == 200, "the node")
+        fleet.cli("fleet", "apply", cwd=tmp_path / "shop")
+        first = seen()
+        assert first[1:] == ["loggos-app-shop", "1.0"]
+        shutil.rmtree(runner.layout.accounts / "app-shop")
+        for download in runner.layout.downloads.iterdir():
+            download.unlink()
+        assert seen() == first
+        assert not (runner.layout.accounts / "app-shop/applications/shop/uv").exists(), "it has installed the packages again"

@@ -47,6 +47,7 @@ def test_every_key_reaches_the_specification() -> None:
     used_fields = {name for spec in file.specs for name, value in msgspec.structs.asdict(spec).items() if value}
     set_elsewhere = {"code", "image", "is_run_as_submitter", "session", "application", "build", "inherits_secrets", "postgres"}
     set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query"}  # of databases, in test_keys.py
+    set_elsewhere |= {"build_variables"}  # in tests/fleet/code/test_artifact_files.py
     set_elsewhere |= {"logs"}  # of applications, in tests/fleet/logs/test_retention.py
     assert set(WorkloadSpec.__struct_fields__) - used_fields == set_elsewhere
 

@@ -45,9 +45,9 @@ class Builders(World):
         rows = [row for row in self.machine.artifacts if (task.workload, task.revision) in [each[:2] for each in row.bindings]]
         return next(row for row in rows if (row.kind, row.platform) == (kind, platform))
 
-    def publish(self, task, sha256="", failure="", inputs=INPUTS, kind=BUILD):
+    def publish(self, task, sha256="", failure="", inputs=INPUTS, kind=BUILD, platform="linux"):
         epoch = self.hosts[task.node].epoch
-        return self.propose(PublishArtifact(task.node, epoch, task.id, kind, inputs, "linux", sha256, failure))
+        return self.propose(PublishArtifact(task.node, epoch, task.id, kind, inputs, platform, sha256, failure))
 
     def fail(self, task):
         self.do(Report(task.node, task.epoch, task.id, exit=Exit(Cause.NOT_STARTED), has_ended=True))
@@ -103,6 +103,16 @@ def test_a_failed_build_fails_the_release_once_and_the_next_apply_tries_again(wo
     again = world.deploy(2)[0]
     row = world.claim(again, TWO)
     assert (row.task, row.failure) == (again.id, "")
+
+
+def test_a_task_moves_to_a_platform_whose_build_has_not_failed(world):
+    first, second = world.deploy()
+    world.claim(first, platform="other")
+    world.publish(first, ONE, platform="other")
+    world.claim(first)
+    world.publish(first, failure="exited with code 3")
+    world.fail(first)
+    assert world.machine.tasks[first.id].is_node_failure and world.claim(second).failure
 
 
 def test_a_revision_keeps_its_build_and_another_application_gets_none_of_it(world):

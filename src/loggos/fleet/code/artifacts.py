@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from loggos.base.state_machine import Command
 from loggos.base.table import Record
+from loggos.fleet.code.request import BUILD
 from loggos.fleet.table_rows import Revision, Task, TaskState
 from loggos.fleet.workloads import Code, Pinned, WorkloadSpec
 
@@ -29,7 +30,7 @@ class Artifact(Record, frozen=True):
     """What a task has made, or is making, from `inputs`. Only the tasks of `owner` can make it or get it."""
 
     owner: str  # an application, or a database
-    kind: str  # BUILD or ENVIRONMENT of request.py
+    kind: str  # BUILD or ENVIRONMENT
     inputs: str  # a digest
     platform: str
     bindings: tuple[Binding, ...] = ()
@@ -127,9 +128,9 @@ def failure_holds(tables: FleetTables, row: Artifact, task: Task, wall_ms: int) 
 
 
 def has_failed_build(tables: FleetTables, task: Task, wall_ms: int) -> bool:
-    """Return whether a task cannot start on any node of its platform."""
-    rows = artifacts_of(tables, [tables.revisions[task.workload, task.revision]])
-    return any(failure_holds(tables, row, task, wall_ms) for row in rows)
+    """Return whether another node would not help a task, because its build has failed and no other platform has one."""
+    rows = [row for row in artifacts_of(tables, [tables.revisions[task.workload, task.revision]]) if row.kind == BUILD]
+    return any(failure_holds(tables, row, task, wall_ms) for row in rows) and not any(row.sha256 for row in rows)
 
 
 def with_last_rebuild(tables: FleetTables, spec: WorkloadSpec) -> WorkloadSpec:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -55,5 +56,9 @@ def using(cache: Path, bytes_max: int = CACHE_BYTES_MAX) -> Iterator[Path]:
 
 def remove_cache(node_cache: Path, application: str) -> None:
     """Remove an application's caches and environments from a node whose tasks have no accounts. This blocks."""
-    for path in (*Environments(node_cache / "environments").paths_of(application), node_cache / CACHES / application):
-        remove_tree(path)
+    removed = node_cache / CACHES / f"removed.{os.urandom(8).hex()}"  # first, since the name may soon be used again
+    with suppress(OSError):
+        (node_cache / CACHES / application).rename(removed)
+        for path in Environments(node_cache / "environments").paths_of(application):
+            path.rename(removed / path.name)
+    remove_tree(removed)

@@ -15,7 +15,6 @@ import shutil
 import sys
 import sysconfig
 import time
-import venv
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
@@ -106,6 +105,8 @@ def _follow_interpreter(path: Path) -> None:
     """Link an environment to the node's interpreter if that has moved. uv and pyenv give each patch release its own folder."""
     interpreter = os.path.realpath(getattr(sys, "_base_executable", sys.executable))
     if (path / "pyvenv.cfg").exists() and os.path.realpath(path / "bin" / "python") != interpreter:
+        import venv
+
         for link in filter(Path.is_symlink, list((path / "bin").iterdir())):
             link.unlink()
         venv.EnvBuilder(symlinks=True, upgrade=True).create(path)

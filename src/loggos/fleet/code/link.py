@@ -43,6 +43,14 @@ class Found(NamedTuple):
     note: str = ""  # for the task's log
 
 
+def own_network() -> int:
+    """Return the number of this process's network namespace, or 0 if it is unknown."""
+    try:
+        return os.stat("/proc/self/ns/net").st_ino
+    except OSError:
+        return 0
+
+
 class AgentLink:
     """The calls of one task. A `slot` is an artifact's kind, platform, inputs and variables. All raise InputError."""
 

@@ -21,6 +21,7 @@ from typing import IO, Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.code.archive import BUILT_NAME, LOCK_NAME, WHEELS_NAME, digest_of, require_free_space, unpack
+from loggos.fleet.code.link import AgentLink, own_network
 from loggos.fleet.code.request import REQUEST_VARIABLE, Request
 from loggos.fleet.runner.interface import ARCHIVE_DAMAGED
 from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES
@@ -32,6 +33,11 @@ _DAMAGED: Final = "the node's copy of the code was changed after it was submitte
 def prepare(archive: str, sha256: str, *environment: str) -> None:
     """Unpack an archive into the working directory, and build its environment if it has one. Raises InputError or OSError."""
     request = Request(**json.loads(os.environ.get(REQUEST_VARIABLE, "{}")))
+    if request.agent and request.agent_network and own_network() not in (0, request.agent_network):
+        _log("This task uses no stored build or environment, because its runner is not in the network namespace of its node")
+        request = request._replace(agent="")
+    if request.downloads:  # By this folder, the agent also finds the environments of a removed application.
+        Path(request.downloads).mkdir(mode=0o700, parents=True, exist_ok=True)
     with open(archive, "rb") as file:
         if digest_of(file) != sha256:  # F11
             try:
@@ -48,7 +54,6 @@ def prepare(archive: str, sha256: str, *environment: str) -> None:
             _unpack_code(file)
     if request.agent and request.assets:
         from loggos.fleet.code.assets import carry_assets
-        from loggos.fleet.code.link import AgentLink
 
         carry_assets(AgentLink(request, _log).open_revision, Path.cwd(), _log, **request.assets)
 

@@ -24,6 +24,7 @@ class Request(NamedTuple):
     downloads: str = ""  # the folder of the application's download caches
     agent: str = ""  # the address of the socket through which artifacts pass, or "" if the node makes its own
     agent_user: int = 0
+    agent_network: int = 0  # the namespace in which that address exists
     ticket: str = ""  # identifies the task to the agent
     must_store: bool = False  # a release waits for the task, which therefore fails if its environment cannot be stored
     variables: Mapping[str, str] = {}  # on which a build may depend, each with a text that changes with its value

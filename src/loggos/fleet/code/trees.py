@@ -5,8 +5,10 @@ Such a tree may have a hundred thousand files, so each gets as few system calls 
 
 from __future__ import annotations
 
+import io
 import os
 import stat
+import struct
 import sys
 import tarfile
 from collections.abc import Callable, Generator, Iterator
@@ -24,6 +26,9 @@ else:
 
 CHUNK_BYTES: Final = 1 << 20
 CHECK_BYTES: Final = 64 << 20  # are unpacked between two looks at the free space
+_HEADER: Final = struct.Struct("100s8s16x12s12s8xc100s255x")
+_END: Final = bytes(tarfile.BLOCKSIZE)
+_OCTAL_MAX: Final = 8**11 - 1
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 
 
@@ -68,7 +73,7 @@ def pack_tree(folder: Path, file: IO[bytes], is_wanted: Callable[[str], bool] = 
     entries = sorted(_entries(str(folder)), key=lambda each: (_is_package(each[0]), each[0]))
     require_free_space(folder, 0)
     with (
-        zstd.ZstdFile(file, "w", level=1) as stream,
+        io.BufferedWriter(zstd.ZstdFile(file, "w", level=1), CHUNK_BYTES) as stream,
         tarfile.open(fileobj=stream, mode="w:", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive,
     ):
         for name, entry in entries:
@@ -89,60 +94,86 @@ def _add(archive: tarfile.TarFile, name: str, entry: os.DirEntry[str]) -> None:
     elif entry.is_file():
         with open(entry.path, "rb", buffering=0) as content:
             status = os.fstat(content.fileno())
-            header.size, header.mode, header.mtime = status.st_size, status.st_mode & 0o777, int(status.st_mtime)
+            if status.st_size > _OCTAL_MAX:
+                raise InputError(f"{name} has 8 GiB or more, which is too large to be stored")
+            header.size, header.mode = status.st_size, status.st_mode & 0o777
+            header.mtime = min(max(int(status.st_mtime), 0), _OCTAL_MAX)
             archive.addfile(header, content)
 
 
 @contextmanager
-def _opened(file: IO[bytes]) -> Iterator[tarfile.TarFile]:
-    file.seek(0)
-    is_compressed = file.read(len(_ZSTD_MAGIC)) == _ZSTD_MAGIC
-    file.seek(0)
+def _naming_damage() -> Iterator[None]:
     try:
-        with tarfile.open(fileobj=zstd.ZstdFile(file) if is_compressed else file, mode="r:", encoding="utf-8") as archive:
-            yield archive
-    except (tarfile.TarError, zstd.ZstdError, EOFError) as error:
+        yield
+    except (tarfile.TarError, zstd.ZstdError, EOFError, ValueError, struct.error) as error:
         raise InputError(f"the stored files are not a valid archive ({error}): apply with --rebuild") from None
+
+
+def _headers(stream: IO[bytes]) -> Iterator[tuple[bytes, bytes, int, int, int, bytes]]:
+    """Yield each member's type, name, mode, size, time and link. The caller reads its content.
+
+    tarfile would double the time in which a replica starts, and this needs to know only what `pack_tree` writes.
+    """
+    long: dict[bytes, bytes] = {}
+    while (block := stream.read(tarfile.BLOCKSIZE)) != _END:
+        name, mode, size, mtime, kind, link = (field.partition(b"\0")[0] for field in _HEADER.unpack(block))
+        size_bytes = int(size, 8)
+        if kind in (tarfile.GNUTYPE_LONGNAME, tarfile.GNUTYPE_LONGLINK):
+            long[kind] = stream.read(size_bytes).rstrip(b"\0")
+        else:
+            name, link = long.pop(tarfile.GNUTYPE_LONGNAME, name), long.pop(tarfile.GNUTYPE_LONGLINK, link)
+            yield kind, name, int(mode, 8), size_bytes, int(mtime, 8), link
+        stream.read(-size_bytes % tarfile.BLOCKSIZE)
 
 
 def unpack_tree(file: IO[bytes], folder: Path) -> None:
     """Unpack what `pack_tree` has written, over any files of the same names. Links come last, so none is written through."""
     links = []
     unchecked_bytes = CHECK_BYTES
-    with _opened(file) as archive:
-        for header in archive:
-            if header.name.startswith("/") or ".." in header.name.split("/"):
-                raise InputError(f"the stored files have the unsafe name {header.name!r}: apply with --rebuild")
-            path = f"{folder}/{header.name}"
-            if header.issym():
-                links.append((header.linkname, path))
-            elif header.isdir():
+    file.seek(0)
+    with _naming_damage(), io.BufferedReader(zstd.ZstdFile(file), CHUNK_BYTES) as stream:
+        for kind, name, mode, size_bytes, mtime_s, link in _headers(stream):
+            if b".." in name.split(b"/"):
+                raise ValueError(f"it has the name {name!r}")
+            path = b"%b/%b" % (bytes(folder), name)
+            if kind == tarfile.SYMTYPE:
+                links.append((link, path))
+            elif kind == tarfile.DIRTYPE:
                 with suppress(FileExistsError):
-                    os.mkdir(path, header.mode | stat.S_IRWXU)
-            elif header.isreg():
-                if (unchecked_bytes := unchecked_bytes + header.size) >= CHECK_BYTES:
-                    require_free_space(folder, header.size)
+                    os.mkdir(path, mode | stat.S_IRWXU)
+            else:
+                if (unchecked_bytes := unchecked_bytes + size_bytes) >= CHECK_BYTES:
+                    require_free_space(folder, size_bytes)
                     unchecked_bytes = 0
-                _extract(archive, header, path)
-    for target, path in links:
-        Path(path).unlink(missing_ok=True)
-        os.symlink(target, path)
+                _extract(stream, path, mode, size_bytes, mtime_s)
+    for link, path in links:
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        os.symlink(link, path)
 
 
-def _extract(archive: tarfile.TarFile, header: tarfile.TarInfo, path: str) -> None:
-    """The archive's stream is at the member's content, directly after its header was read."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, header.mode), "wb") as target:
-        for offset in range(0, header.size, CHUNK_BYTES):
-            target.write(archive.fileobj.read(min(CHUNK_BYTES, header.size - offset)))
-    os.utime(path, (header.mtime, header.mtime))
+def _extract(stream: IO[bytes], path: bytes, mode: int, size_bytes: int, mtime_s: int) -> None:
+    target = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, mode)
+    try:
+        for offset in range(0, size_bytes, CHUNK_BYTES):
+            chunk = stream.read(min(CHUNK_BYTES, size_bytes - offset))
+            while chunk:
+                chunk = chunk[os.write(target, chunk) :]
+        os.utime(target, (mtime_s, mtime_s))
+    finally:
+        os.close(target)
 
 
 def regular_files(file: IO[bytes]) -> Generator[tuple[tarfile.TarInfo, IO[bytes]], None, None]:
     """Yield the files of a build or of uploaded code, apart from Node's packages. Their names are not checked."""
-    with _opened(file) as archive:
+    file.seek(0)
+    is_build = file.read(len(_ZSTD_MAGIC)) == _ZSTD_MAGIC
+    file.seek(0)
+    stream = zstd.ZstdFile(file) if is_build else file
+    with _naming_damage(), tarfile.open(fileobj=stream, mode="r:", encoding="utf-8") as archive:
         for header in archive:
             if _is_package(header.name):
-                if archive.fileobj is not file:
+                if is_build:
                     return
             elif header.isreg() and (content := archive.extractfile(header)):
                 yield header, content

@@ -1,6 +1,6 @@
 """The agent's side of fleet/code/link.py: it claims and publishes artifacts on the log, and moves their files.
 
-A ticket proves that a caller prepares one of the node's tasks. It reaches only the artifacts of that task's application.
+A ticket proves that a caller belongs to one of the node's tasks. It reaches only the artifacts of that task's application.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ CALL_BYTES_MAX: Final = 256 << 10
 CALL_S: Final = 10.0  # for a caller to send its line
 WAIT_S: Final = 5.0  # for a change of the tables, before the caller asks again
 SECRET_BYTES: Final = 32
+_PAST: Final = "the task is no longer being prepared"
 
 logger = logging.getLogger("loggos.fleet")
 
@@ -100,7 +101,7 @@ class ArtifactExchange:
         return hmac.digest(self._secret, text.encode(), "sha256").hex()
 
     def ticket(self, task: Task) -> str:
-        """Return what identifies a task until its command has started."""
+        """Return what identifies a task until it ends."""
         return f"{task.id}:{self._sign(f'{task.id} {task.token}')}"
 
     # --- the socket -------------------------------------------------------------------------------------------------------------
@@ -149,8 +150,10 @@ class ArtifactExchange:
     async def _reply(self, call: _Call, files: list[IO[bytes]]) -> Reply:
         task = self._agent.machine.tasks.get(int(call.ticket.partition(":")[0]))
         is_known = task is not None and hmac.compare_digest(call.ticket.encode(), self.ticket(task).encode())
-        if task is None or not is_known or task.state is not TaskState.PLACED:
-            return {"error": "the task is no longer being prepared"}
+        if task is None or not is_known or not task.holds_room:
+            return {"error": "the task has ended"}
+        if task.state is not TaskState.PLACED and call.action in ("publish", "fail"):  # A volume's backup command only reads.
+            return {"error": _PAST}
         try:
             if call.action == "find":
                 return await self._find(task, call)
@@ -212,6 +215,8 @@ class ArtifactExchange:
 
     async def _commit(self, command: Command, task: Task, call: _Call) -> Artifact:
         """Return the call's row after a command. It is rejected while this agent has yet to adopt the task."""
+        if task.state is not TaskState.PLACED:
+            raise InputError(_PAST)
         outcome = await self._agent.propose(command)
         if outcome is None or not outcome.is_done or task.id not in self._agent.machine.tasks:
             raise LoggosError(outcome.reason if outcome else "the cluster has no quorum")

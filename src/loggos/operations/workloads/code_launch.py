@@ -99,9 +99,12 @@ class CodeStep:
     def _with_artifacts(
         self, request: Request, task: Task, spec: WorkloadSpec, launch: Launch, exchange: ArtifactExchange
     ) -> Request:
+        from loggos.fleet.code.link import own_network
+
         return request._replace(
             agent=exchange.address,
             agent_user=os.geteuid(),
+            agent_network=own_network(),
             ticket=exchange.ticket(task),
             must_store=_is_awaited(self._machine, task, spec.application),
             variables=variable_versions(spec, launch.environment.get("LOGGOS_COMMIT", "")) if spec.build else {},
