@@ -47,7 +47,7 @@ def listening(draft: Draft, project: Project, command: str) -> str:
     ports += [("its configuration", int(port)) for port in re.findall(_FIXED[-1], settings)]
     for path, port in (each for each in ports if 0 < each[1] < 65536):
         draft.put(f"service.{WEB}", "port", port, f"fixed in {path}")
-        cost = "the proxy has that port by default" if port == PROXY_PORT else "so a node can run only one replica at a time"
+        cost = "the proxy has that port by default" if port == PROXY_PORT else "a node can run only one replica at a time"
         cost = "only root may listen there" if port < 1024 else cost
         draft.warnings.append(f"The port {port} is fixed in {path}, and {cost}. Make it listen on $PORT, and remove `port`.")
         return command

@@ -38,7 +38,7 @@ _SQLITE_FILE: Final = (
     r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])"""
     r"""(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
 )
-_SQLITE_VARIABLE: Final = re.compile(r"(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
+_SQLITE_VARIABLE: Final = re.compile(r"(?!MYSQL|POSTGRES|\w*GEO)(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
 _MANUAL_SCHEMA: Final = (
     r"""^if __name__ == .*\n(?:[ \t].*\n|\n){0,8}?.*(create_all|init_db|create_tables)\(|command\(["']init.?db"""
 )
