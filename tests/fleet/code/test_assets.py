@@ -55,7 +55,7 @@ def carry(work, archives, **options):
 
 def test_only_hashed_assets_are_added(tmp_path):
     files, log = carry(tmp_path / "work", {1: f"{' '.join(reversed(ASSETS.split()))} {OTHERS}"})
-    assert sorted(files) == sorted(ASSETS.split()) and f"Added {len(files)} assets" in log
+    assert sorted(files) == sorted(ASSETS.split()) and f"releases: {len(files)} files" in log
     assert [path.name for path in tmp_path.iterdir()] == ["work"]
 
 

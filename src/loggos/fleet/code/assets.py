@@ -61,7 +61,7 @@ def carry_assets(
         except (LoggosError, OSError, EOFError, tarfile.TarError) as error:
             log(f"Open pages of revision {number} may lack their assets, which cannot be added: {error}")
     if target.count:
-        log(f"Added {target.count:,} assets of earlier releases ({target.size_bytes / (1 << 20):,.1f} MiB)")
+        log(f"Added assets of earlier releases: {target.count:,} file{'s' * (target.count > 1)}, {target.size_bytes >> 10:,} KiB")
 
 
 class _Target:
