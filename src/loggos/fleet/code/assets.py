@@ -98,7 +98,7 @@ class _Target:
 
     def uses_assets(self) -> bool:
         """Return whether the folder has a hashed file, or folders with assets were named."""
-        for parent, folders, names in os.walk(self._work):
+        for _, folders, names in os.walk(self._work):
             if self._folders or any(map(is_hashed, names)):
                 return True
             folders[:] = [name for name in folders if name != "node_modules"]
