@@ -49,6 +49,7 @@ def test_every_key_reaches_the_specification() -> None:
     set_elsewhere |= {"redis", "database_roles", "used_roles", "drill_query"}  # of databases, in test_keys.py
     set_elsewhere |= {"build_variables"}  # in tests/fleet/code/test_artifact_files.py
     set_elsewhere |= {"logs"}  # of applications, in tests/fleet/logs/test_retention.py
+    set_elsewhere |= {"asset_folders", "drops_assets"}  # in tests/fleet/code/test_assets.py
     assert set(WorkloadSpec.__struct_fields__) - used_fields == set_elsewhere
 
 
