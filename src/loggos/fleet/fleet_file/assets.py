@@ -17,17 +17,14 @@ def read_assets(section: Section, spec: WorkloadSpec) -> dict[str, object]:
     """Return the fields of the key. Raises InputError."""
     if "assets" in section and not spec.routes:
         raise section.error("assets", "only a service with a route serves assets: add route, or remove assets")
-    value: bool | tuple[str, ...] = section.get("assets", _parse_assets, True)
-    return {"drops_assets": not value, "asset_folders": value if isinstance(value, tuple) else ()}
+    return section.get("assets", _parse_assets, _parse_assets(True))
 
 
-def _parse_assets(value: object) -> bool | tuple[str, ...]:
-    if isinstance(value, bool):
-        return value
-    folders = each(_parse_folder)(value)
+def _parse_assets(value: object) -> dict[str, object]:
+    folders = () if isinstance(value, bool) else each(_parse_folder)(value)
     if len(folders) > FOLDERS_MAX:
         raise InputError(f"names more than {FOLDERS_MAX} folders: name one that contains them")
-    return tuple(sorted(set(folders)))
+    return {"drops_assets": not value, "asset_folders": tuple(sorted(set(folders)))}
 
 
 def _parse_folder(value: object) -> str:
