@@ -9,6 +9,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -158,8 +159,8 @@ class Destroyer:
             await commit(agent, DeleteVolumes(tuple(volumes[start : start + COMMAND_ROWS_MAX]), user=row.user))
         if seeded_databases(agent.machine, name):
             await with_znodes(agent, lambda znodes: delete_znodes(znodes, name))
-        if paths := [each.name for each in await self.stored(name)]:
-            await self._with_files(lambda files: [files.delete(path, recursive=True) for path in paths])
+        for item in await self.stored(name):
+            await self._with_files(methodcaller("delete", item.name, recursive=True))
         for host in await self.certified(name, row.hosts):
             await self._certificates.propose(RemoveSetting(CERTIFICATE, host))
         await _await_absence(self.has_topic, name, "the topic with its logs is")
@@ -175,7 +176,8 @@ class Destroyer:
                 raise
             has_logs = False  # An older runner has deleted the output with the tasks.
         has_accounts = not await self._runner.keep_accounts(kept_accounts(self._agent.machine))
-        return has_logs or has_accounts or os.path.exists(Layout(Path(self._agent.section.directory)).cache / CACHES / name)
+        cache = Layout(Path(self._agent.section.directory)).cache / CACHES / name
+        return has_logs or has_accounts or await asyncio.to_thread(os.path.exists, cache)
 
 
 async def _await_absence(exists: Callable[[str], Awaitable[bool]], application: str, what: str) -> None:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.fleet.api.admission import require_bucket
-from loggos.fleet.api.applications import OfApplication
 from loggos.fleet.api.calls import FleetRight, Routes, allows, commit, require, require_submit
+from loggos.fleet.api.choices import OfApplication
 from loggos.fleet.applications import prefix_of, scope_of
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.postgres.names import SEED_PREFIX, archive_bucket

@@ -1,0 +1,231 @@
+"""A CI user, the questions on a terminal, and `loggos fleet destroy`, on real clusters."""
+
+import http.client
+import json
+import os
+import pty
+import select
+import subprocess
+import sys
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from loggos.client.admin_api import AdminClient
+from loggos.client.transport import API_PATH
+from loggos.fleet.workloads import VolumeSpec
+from loggos.security.basic_auth import format_basic
+from tests.cli.forked import run_loggos
+from tests.fleet.postgres.kit import needs_postgres
+from tests.fleet.running import running_fleet, service
+from tests.waiting import wait_for
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+DEADLINE_S = 300
+MIGRATE = """
+import os, boto3
+boto3.client("s3").put_object(Bucket=os.environ["AWS_STORAGE_BUCKET_NAME"], Key="logo", Body=b"x" * 2048)
+print("migrated")
+"""
+SHOP = """
+[application]
+name = "shop"
+build = "echo built-here"
+release = "python migrate.py"
+
+[defaults]
+bucket = "shop-uploads"
+uses = ["db"]
+
+[service.web]
+command = "sleep 3600"
+healthy_after = "0s"
+volumes = ["media"]
+
+[postgres.db]
+retention = "14d"
+"""
+BLOG = """
+[application]
+name = "blog"
+release = "python migrate.py"
+
+[defaults]
+bucket = "blog-uploads"
+
+[service.web]
+command = "sleep 3600"
+healthy_after = "0s"
+
+[env.preview]
+"""
+
+
+def on_terminal(fleet, command, answer):
+    """Run a command on a pseudo-terminal, answer its question, and return its exit code and what it has shown."""
+    ours, theirs = pty.openpty()
+    words = [sys.executable, "-m", "loggos", *command.split()]
+    environment = fleet.environment | {"COLUMNS": "120"}
+    shown = b""
+    with subprocess.Popen(words, stdin=theirs, stdout=theirs, stderr=theirs, env=environment) as process:
+        os.close(theirs)
+        with suppress(OSError):  # Linux ends the stream with EIO
+            while select.select([ours], [], [], DEADLINE_S)[0] and (chunk := os.read(ours, 4096)):
+                shown += chunk
+                if shown.endswith((b"[y/N]: ", b"to destroy it: ")):
+                    os.write(ours, f"{answer}\n".encode())
+        os.close(ours)
+    print(shown.decode())
+    return process.returncode, shown.decode()
+
+
+@pytest.fixture(scope="module")
+def secured():
+    with running_fleet(1, secure=True) as fleet:
+        fleet.command_s = DEADLINE_S
+        yield fleet
+
+
+def ci_user(fleet, name, folder, *grants):
+    """Return a function that runs a command in a project's folder as a user with these grants."""
+    profile = str(folder / f"{name}.profile")
+    project = folder / "project"
+    project.mkdir()
+    (project / "migrate.py").write_text(MIGRATE)
+    fleet.cli("user", "add", name, "--output", profile)
+    for grant in grants:
+        fleet.cli("grant", name, *grant.split())
+
+    def run(command, file="", code=0):
+        if file:
+            (project / "fleet.toml").write_text(file)
+        done = run_loggos(command.split(), fleet.environment | {"LOGGOS_PROFILE": profile}, DEADLINE_S, project, "")
+        assert done.returncode == code, done.stdout + done.stderr
+        return " ".join((done.stdout + done.stderr).split())
+
+    return run
+
+
+def root_of(fleet):
+    return fleet.cli("fs", "ls", "/").stdout
+
+
+@needs_postgres
+def test_a_deployer_deletes_nothing_and_one_command_deletes_everything(secured, tmp_path):
+    ci = ci_user(secured, "ci", tmp_path, "application shop --op deploy", "files /shop-uploads")
+    ci("secret set KEY --app shop --generate")
+    output = ci("fleet apply", SHOP)
+    assert "built-here" in output and "migrated" in output
+    ci("secret set LATER --app shop --generate")
+    ci("fleet revert shop")
+    assert "LATER" in ci("secret ls --app shop")
+    for command in (
+        "fleet stop shop",
+        "fleet stop shop --remove",
+        "fleet stop shop.db --remove",
+        "fleet scale shop.web 0",
+        "fleet destroy shop --confirm shop",
+        "fleet apply --replace",
+        "volume rm shop --start-empty --yes",
+        "db delete-archive shop.db --yes",
+        "secret rm KEY --app shop",
+        "secret rm shop.KEY",
+        "secret set KEY --app shop --generate",
+        "secret set shop.KEY --generate",
+    ):
+        refusal = ci(command, code=1)
+        print(refusal)
+        assert "needs the right submit" in refusal and "--op submit`" in refusal, command
+    assert "lower the retention" in ci("fleet apply", SHOP.replace("14d", "1d"), code=1)
+
+    for command, expected in (
+        ("secret rm KEY --app shop", "workload shop.web"),
+        ("volume rm shop.db --start-empty", "archive /postgres.shop.db ("),
+        ("db delete-archive shop.db", "archive /postgres.shop.db ("),
+        ("fleet stop shop.db --remove", "it uses shop.db"),
+    ):
+        code, shown = on_terminal(secured, command, "n")
+        assert code == 1 and expected in shown and "nothing was changed" in shown
+    assert on_terminal(secured, "fleet destroy shop", "y")[0] == 1
+    assert "--confirm shop" in secured.cli("fleet", "destroy", "shop", check=False).stderr
+    assert secured.call("app.show", application="shop")["application"]["state"] not in ("stopped", "removing")
+
+    code, shown = on_terminal(secured, "fleet stop shop --remove", "y")
+    goes, stays = shown.split("This stays:")
+    assert code == 0 and "secret shop.KEY" in goes and "database shop.db" in goes
+    assert all(each in stays for each in ("volume shop.web/0/media", "archive /postgres.shop.db", "/shop-uploads (2", "user:ci"))
+    code, shown = on_terminal(secured, "fleet destroy shop", "shop")
+    assert code == 0 and "shop: removed" in shown and "bucket /shop-uploads" in shown.split("This stays:")[0]
+    assert "shop" not in root_of(secured) + secured.cli("znode", "ls", "/loggos/postgres").stdout
+    assert not secured.call("volume.list")["volumes"] and not secured.call("volume.list")["unknown"]
+    assert "there is no application shop" in secured.cli("fleet", "destroy", "shop", "--dry-run", check=False).stderr
+
+
+def test_a_deployer_destroys_its_preview_with_the_bucket(secured, tmp_path):
+    ci = ci_user(secured, "previewer", tmp_path, "fleet blog-preview --op deploy")
+    assert "migrated" in ci("fleet apply --preview pr-1", BLOG)
+    assert "/blog-preview-pr-1." in root_of(secured)
+    assert "blog-preview-pr-1: removed" in ci("fleet destroy blog-preview-pr-1 --confirm blog-preview-pr-1")
+    assert "blog" not in root_of(secured)
+
+
+def test_only_an_application_s_own_bucket_and_certificate_go(secured):
+    admin = AdminClient(secured.api.profile.consoles, secured.api.profile)
+    secured.cli("fs", "mkdir", "/earlier")
+
+    def web(name, **fields):
+        return service(name, "sleep", "600", application=name.partition(".")[0], timing={"healthy_ms": 1}, **fields)
+
+    own = [
+        web("wiki.a", bucket="own"),
+        web("wiki.b", bucket="earlier"),
+        web("wiki.c", bucket="both"),
+        web("wiki.d", bucket="was"),
+    ]
+    secured.apply(*own, web("wiki.e", count=0, routes=("wiki.example.org",)))
+    for spec in own:
+        secured.ready(spec.name)
+    secured.apply(web("wiki2.a", bucket="both"), web("wiki2.e", count=0, routes=("wiki2.example.org",)))
+    secured.apply(web("gone.a", bucket="was"))
+    secured.ready("gone.a")
+    secured.cli("fleet", "stop", "gone", "--remove")
+    for host in "wiki.example.org", "wiki2.example.org":
+        admin.call("settings/put", kind="certificate", name=host, value={})
+    result = json.loads(secured.cli("fleet", "destroy", "wiki", "--confirm", "wiki", "--json").stdout)
+    assert result["state"] == "removed"
+    assert [each["name"] for each in result["stays"] if each["kind"] == "bucket"] == ["/both", "/earlier", "/was"]
+    root = root_of(secured)
+    assert "/own" not in root and all(each in root for each in ("/both", "/earlier", "/was"))
+    assert [each["name"] for each in admin.call("settings/list", kind="certificate")] == ["wiki2.example.org"]
+
+
+def test_an_older_client_gets_only_the_grants_that_it_can_decode(secured):
+    secured.cli("grant", "role:robots", "fleet", "*", "--op", "deploy,logs")
+    profile = secured.api.profile
+    headers = {"Content-Type": "application/json", "Accept": "*/*", "Authorization": format_basic(profile.user, profile.secret)}
+    with closing(http.client.HTTPSConnection(profile.consoles[0], context=profile.ssl_context(), timeout=90)) as connection:
+        connection.request("POST", f"{API_PATH}grants/list", b"{}", headers)
+        listed = connection.getresponse().read().decode()
+    assert listed.count("role:robots") == 1 and secured.cli("grants").stdout.count("role:robots") == 2
+
+
+def test_a_destruction_outlasts_its_client_and_a_node_that_is_down():
+    with running_fleet(3) as fleet:
+        fleet.command_s = DEADLINE_S
+        timing = {"healthy_ms": 1, "lease_ms": 5_000, "replace_ms": 2_000}
+        command = ("sh", "-c", "echo up; exec sleep 600")
+        fleet.apply(service("notes.web", *command, application="notes", count=3, timing=timing, volumes=(VolumeSpec("data"),)))
+        fleet.ready("notes.web", 3)
+        folder = Path(fleet.cluster.nodes[0]["data"]).parent
+        fleet.cluster.faults.kill_host(1)
+        fleet.call("app.destroy", application="notes")
+        done = fleet.cli("fleet", "destroy", "notes", "--confirm", "notes")
+        print(done.stdout, done.stderr)
+        assert "notes: removing" in done.stdout and "node 1 is down, and still has volume notes.web/" in done.stderr
+        assert [each["node"] for each in fleet.call("volume.list")["volumes"]] == [1]
+        fleet.cluster.faults.heal()
+        is_gone = lambda found: not (found["goes"] or found["is_busy"] or found["down_nodes"])
+        wait_for(lambda: is_gone(fleet.call("app.inventory", name="notes.", is_destroyed=True)), "the last node's part")
+        assert not list(folder.rglob("notes.web-*"))
