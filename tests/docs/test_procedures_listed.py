@@ -10,7 +10,11 @@ from tests.docs.procedures.pages import commands
 HERE = Path(__file__).parent
 GUEST_LIST = HERE.parent / "guest/manual_commands.txt"
 PARTIAL = "tests/operations/test_partial_restore.py runs it with other names"
+DEPLOYER = "tests/fleet/removal/test_commands.py runs it on a secured cluster"
 NOT_RUN = {
+    "loggos user add ci": DEPLOYER,
+    "loggos grant ci application shop --op deploy": DEPLOYER,
+    "loggos grant ci files /shop-uploads": DEPLOYER,
     'pip install "loggos[all] @ git+<URL of this repository>"': "it needs a published repository",
     "pip wheel --no-deps -w dist .": "tests/guest/image.py runs it on a copy of the source, without build isolation",
     "sudo apt install postgresql redis-server": "it needs a package mirror",

@@ -137,7 +137,7 @@ def test_the_right_to_submit_suffices_on_a_secured_cluster(tmp_path: Path) -> No
         fleet.cli("user", "add", "alice", cwd=tmp_path)
         profile = load_profile(tmp_path / "alice.profile")
         with FleetClient(fleet.hosts, profile) as api:
-            with pytest.raises(AdminError, match="may not submit"):
+            with pytest.raises(AdminError, match="may not deploy"):
                 upload_folder(folder, api)
             fleet.cli("grant", "alice", "fleet", "alice-", "--op", "submit")
             code = upload_folder(folder, api)
