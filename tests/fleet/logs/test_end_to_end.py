@@ -56,6 +56,9 @@ def test_logs_have_times_a_past_and_an_end(fleet, capsys, tmp_path):
     assert dropped and dropped + sum(line["stream"] == "stdout" for line in flood) == 2_000_000
     assert f"{dropped:,} lines were dropped" in loggos("fleet", "logs", "till", "--grep", "done").err
 
+    assert fleet.call("fleet.erase_logs", name="till.") == {"failed": []}
+    assert not found("till", "-n", "1")
+
     loggos.apply(FILE.format(word="third", service="web", logs='logs = { keep = "2s" }'))
     wait_for(lambda: not found("till", "-n", "1"), "the deletion of all lines")
 

@@ -77,7 +77,7 @@ def test_a_flood_loses_whole_lines_and_counts_each():
     gate = FloodGate(0)
     flood = bytes(BURST_BYTES) + b"\nab"
     assert gate.admit(flood, 0) == (flood, 0)
-    assert [gate.admit(data, 0) for data in (b"c\nd\ne", b"f", b"\ng")] == [(b"\n", 3), (b"", 0), (b"", 1)]
+    assert [gate.admit(data, 0) for data in (b"c\nd\ne", b"f", b"\ng")] == [(b"c\n", 2), (b"", 0), (b"", 1)]
     assert gate.admit(b"h\nkept\n", 2_000) == (b"kept\n", 0)
 
 

@@ -1,4 +1,4 @@
-"""The route that searches logs. It asks the nodes directly, so it needs neither a quorum nor streams."""
+"""The routes that search and erase logs. A search asks the nodes directly, so it needs neither a quorum nor streams."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 from loggos.base.errors import LoggosError
 from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.api.workload_rows import find_rows, name_hint
-from loggos.fleet.applications import scope_of
+from loggos.fleet.applications import prefix_of, scope_of
 from loggos.fleet.logs.entries import Filter, LogArchive, Mode, Page, Position, Query
 from loggos.fleet.logs.messages import Pages, Read
 from loggos.fleet.logs.node_logs import SILENT, NodeLogs, ReadPage
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 READS_MAX: Final = 512  # in one call: two for each node that a cluster can have
 ATTEMPTS: Final = 3  # to reach a node that the cluster counts as live, and that may only be busy
 RECENT_MS: Final = 60_000  # after its end, until which a client that follows may learn of a task without stamps
-ARCHIVE_NODES_S: Final = 1.0  # so that a topic without a leader hardly delays a search
+ARCHIVE_NODES_S: Final = 3.0  # in case the archive does not keep to its own, shorter limit
 
 
 class SearchLogs(Arguments, frozen=True):
@@ -42,14 +42,31 @@ class SearchLogs(Arguments, frozen=True):
     adds_nodes: bool = True
 
 
+class EraseLogs(Arguments, frozen=True):
+    """Asks to delete the output of an application, named as "APP.", on all nodes."""
+
+    name: str
+
+
 class LogSearchApi:
-    """The route. `archive` has what the nodes lack, if the cluster serves streams."""
+    """The routes. `archive` has what the nodes lack, if the cluster serves streams."""
 
     def __init__(self, agent: Agent, logs: NodeLogs) -> None:
         self._agent = agent
         self._logs = logs
         self.archive: LogArchive | None = None
-        self.routes: Routes = {"fleet.search_logs": Route(FleetRight.LOGS, SearchLogs, self._search)}
+        self.routes: Routes = {
+            "fleet.search_logs": Route(FleetRight.LOGS, SearchLogs, self._search),
+            "fleet.erase_logs": Route(FleetRight.SUBMIT, EraseLogs, self._erase),
+        }
+
+    async def _erase(self, call: Call, arguments: EraseLogs) -> dict[str, list[int]]:
+        """Return the nodes that still have the output. An application that was removed may have left some."""
+        application = scope_of(arguments.name)
+        if not application or arguments.name != prefix_of(application):
+            raise ApiError(f"{arguments.name[:80]!r} is not the prefix of an application: write it as in 'shop.'")
+        self._agent.access.record_administration(call.principal, "fleet erase logs", call.client, application=application)
+        return {"failed": await self._logs.erase(application)}
 
     def _query(self, call: Call, arguments: SearchLogs) -> Query:
         machine = self._agent.machine

@@ -42,10 +42,11 @@ class FloodGate:
             return b"", 0
         is_unfinished = not data.endswith(b"\n")
         if self.is_shut:
-            ending = b"\n" if self._is_line_stored else b""
+            end = data.find(b"\n") + 1 if self._is_line_stored else 0
+            ending = (data[:end] or b"\n") if self._is_line_stored else b""
             self._is_line_stored = False
             self._is_line_dropped = is_unfinished
-            return ending, data.count(b"\n") + is_unfinished
+            return ending, data.count(b"\n", end) + is_unfinished
         self._allowed_bytes -= len(data) + LINE_COST_BYTES * data.count(b"\n")
         self._is_line_stored = is_unfinished
         return data, 0
