@@ -65,6 +65,8 @@ from loggos.operations.databases.shrinking import release_sole_primaries
 from loggos.operations.databases.switchover_api import SwitchoverApi
 from loggos.operations.databases.upgrade_api import UpgradeApi
 from loggos.operations.databases.znodes import read_znode
+from loggos.operations.logs.archive import TopicArchive
+from loggos.operations.logs.shipper import LogShipper
 from loggos.operations.workloads.archive_rights import ArchiveRights
 from loggos.operations.workloads.artifact_exchange import ArtifactExchange
 from loggos.operations.workloads.bucket_launch import BucketStep
@@ -140,6 +142,7 @@ class AgentProcess(NodeChild):
         if self.section.runner == "external":  # only such a runner can have accounts
             agent.env.spawner.spawn(sweep_accounts(agent, runner), "account sweeper")
         self.log_search = LogSearchApi(agent, self.node_logs)
+        self.log_search.archive = TopicArchive(agent)
         sessions = SessionApi(agent, runner.exchange)
         endpoints = next(component for component in components if isinstance(component, Endpoints))
         history = history_components(agent, self.private_directory, endpoints.collect_traffic, self.code_store)
@@ -162,7 +165,7 @@ class AgentProcess(NodeChild):
         others = [self.log_search, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
         volumes = next(component for component in components if isinstance(component, VolumeApi))
         removals = RemovalApi(agent, Destroyer(agent, runner, self.code_store, self._certificates, self.node_logs), volumes)
-        return [*history, *databases, upgrades, removals, *others]
+        return [*history, *databases, upgrades, removals, LogShipper(agent, self.node_logs), *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:
         """Return the steps that complete a task's launch, in order."""

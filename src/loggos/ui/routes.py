@@ -32,6 +32,7 @@ PAGES: Final[dict[str, Page]] = {
     "/": overview,
     "/applications": application_pages.applications,
     "/applications/show": application_pages.application,
+    "/applications/logs": application_pages.logs,
     "/applications/releases": application_pages.releases,
     "/applications/release": application_pages.release,
     "/applications/secrets": application_pages.secrets,

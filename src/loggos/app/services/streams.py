@@ -15,12 +15,15 @@ from loggos.base.errors import ConfigError, DamageError
 from loggos.base.interfaces import Environment
 from loggos.base.limits import GROUP_SESSION_MS
 from loggos.base.state_machine import Command
+from loggos.fleet.commands import FLEET
+from loggos.fleet.state_machine import FleetStateMachine
 from loggos.node.config import Ports, is_host, parse_address
 from loggos.node.controller import Changed, Controller
 from loggos.node.ports import DATA, KAFKA, ZOOKEEPER, is_free
 from loggos.node.registrations.data_directory import reset_directory_id
 from loggos.node.registrations.state_machine import Address
 from loggos.node.replica import Replica
+from loggos.operations.logs.retention import log_topic_changes
 from loggos.streams import diagnostics
 from loggos.streams.broker_racks import REPLICAS, broker_layout
 from loggos.streams.log.file_cache import files_max
@@ -108,11 +111,14 @@ class StreamsNodeService(DataService):
             return [*preferred, *moves], min(leaders_due_ms, moves_due_ms or leaders_due_ms)
 
         balanced = (topics.brokers, topics.partitions, topics.preferred, members.nodes, members.drains)
-        self._controllers = (
+        self._controllers = [
             Controller(env, replica, STREAMS, (topics.brokers, topics.partitions, topics.topics, topics.broker_settings), elect),
             Controller(env, replica, STREAMS, (transactions.ids,), end_overdue),
             Controller(env, replica, STREAMS, balanced, balance),
-        )
+        ]
+        if (fleet := cast(FleetStateMachine | None, replica.registry.machines.get(FLEET))) is not None:
+            follow = lambda changed, cluster_ms: (log_topic_changes(topics, fleet), None)
+            self._controllers.append(Controller(env, replica, STREAMS, (topics.topics, fleet.applications), follow))
 
     def explain(self, what: list[str]) -> list[str]:
         """Return diagnostic lines about ["group", name] or ["topic", name, partition], or an empty list for anything else."""

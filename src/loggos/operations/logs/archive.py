@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
-from loggos.base.errors import ClientError
+from loggos.base.errors import ClientError, LoggosError
 from loggos.fleet.logs.entries import Page, Query
 from loggos.operations.logs.brokers import broker_addresses, connect
 from loggos.protocols.kafka.errors import Code
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+NODES_S: Final = 0.8  # within the second that a search waits for `nodes`
 SEARCHES_MAX: Final = 4  # at a time, each in a thread
 # While a partition changes its leader, or retention deletes what is being read.
 _TRANSIENT: Final = (Code.LEADER_NOT_AVAILABLE, Code.NOT_LEADER_OR_FOLLOWER, Code.OFFSET_NOT_AVAILABLE, Code.OFFSET_OUT_OF_RANGE)
@@ -41,7 +42,11 @@ class TopicArchive:
         if not query.application or not broker_addresses(self._agent):
             return ()
         present = {row.node for row in self._agent.machine.nodes}
-        return await _in_thread(self._agent, self._threads, lambda kafka: _nodes(kafka, query.application, present))
+        asking = _in_thread(self._agent, self._threads, lambda kafka: _nodes(kafka, query.application, present))
+        try:
+            return await asyncio.wait_for(asking, NODES_S)
+        except (LoggosError, OSError):  # A read, which has more time, then finds the entries or says why it cannot.
+            return present
 
     async def read(self, query: Query, node: int) -> Page:
         """Return the next entries that a node has shipped."""

@@ -31,6 +31,7 @@ from loggos.ui.admin.caller import may_view
 from loggos.ui.area import View
 from loggos.ui.clients import Clients, from_fleet
 from loggos.ui.failures import NotFoundError
+from loggos.ui.fleet.log_search import search_logs
 from loggos.ui.fleet.logs import LINES_MAX, TAIL_BYTES, Line, split_lines
 from loggos.ui.fleet.reads import apart, read_task_excerpt, use_of
 from loggos.ui.fleet.traffic import is_missed, prefetch_use, read_load, release_marks, standings_of
@@ -144,6 +145,14 @@ def release(request: Request) -> View:
         "lines": request.read_optional("Output", read_run_output, command, shown.run) if has_output else None,
     }
     return View("applications/release.html", f"Release {number} of {name}", variables)
+
+
+def logs(request: Request) -> View:
+    """Search the logs of all of an application's workloads and releases."""
+    is_poll = bool(request.text("cursor", ""))
+    shared = {} if is_poll else _shared(request, _details_of(request))
+    variables = {**shared, "is_poll": is_poll, "found": search_logs(request, prefix_of(request.text("name")))}
+    return View("applications/logs.html", f"Logs of {request.text('name')}", variables, refresh_s=0)
 
 
 def secrets(request: Request) -> View:

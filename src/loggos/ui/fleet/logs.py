@@ -1,18 +1,21 @@
-"""The page that follows a workload's output. The offsets are in the feed's URL, so it continues after any restart."""
+"""The page of a workload's logs. It searches them by time, or else follows the bytes of a run or of tasks that lack times."""
 
 from __future__ import annotations
 
 import base64
 import re
+from http import HTTPStatus
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.client.admin_api import AdminError
 from loggos.fleet.api.views import LogCursor, Logs
 from loggos.operations.workloads.logs import read_logs
 from loggos.ui.area import View
+from loggos.ui.fleet.log_search import BAD_CURSOR, search_logs
 from loggos.ui.fleet.reads import details_of
 from loggos.ui.formatting import size
 from loggos.ui.request import DEADLINE_S, NO_QUORUM, Request
@@ -32,9 +35,27 @@ class Line(NamedTuple):
 
 
 def logs(request: Request) -> View:
-    """Show the end of a workload's output, or with the parameter `cursor` only what has been written since."""
+    """Show a search of a workload's logs, or with the parameter `cursor` only what has been written since."""
     name = request.text("name")
-    before = _decode(request.text("cursor", ""))
+    if request.number("run", 0) or request.text("offsets", ""):
+        return _output(request)
+    details = None if request.text("cursor", "") else details_of(request)
+    try:
+        found = search_logs(request, name)
+    except AdminError as error:
+        if error.status != HTTPStatus.NOT_FOUND or details is None:
+            raise
+        return _output(request)  # The workload exists, so the agent is too old for the search.
+    has_no_times = bool(found.entries) and not found.entries[-1].time_us  # an older runner has captured all of them
+    if has_no_times and details and not request.text("since", "") and not request.text("until", ""):
+        return _output(request)
+    return View("fleet/workload_logs.html", f"Logs of {name}", {"details": details, "found": found}, refresh_s=0)
+
+
+def _output(request: Request) -> View:
+    """Show the end of a workload's output without times, or with the parameter `offsets` only what has been written since."""
+    name = request.text("name")
+    before = _decode(request.text("offsets", ""))
     details = None if before else details_of(request)
     selection = {"task": request.number("task", 0), "run": request.number("run", 0)}
     with request.clients.fleet() as fleet:  # No two polls are alike, so they would only crowd other reads out of the cache.
@@ -42,7 +63,7 @@ def logs(request: Request) -> View:
     if not found.is_current:
         request.mark_stale("State", NO_QUORUM)
     lines, cursor = split_lines(found, before)
-    feed = request.link(cursor=base64.urlsafe_b64encode(msgspec.msgpack.encode(cursor)).decode())
+    feed = request.link(offsets=base64.urlsafe_b64encode(msgspec.msgpack.encode(cursor)).decode())
     variables = {"details": details, "lines": _filtered(request, lines), "feed": feed, "is_finished": found.is_finished}
     return View("fleet/logs.html", f"Logs of {name}", variables, refresh_s=0)
 
@@ -51,7 +72,7 @@ def _decode(cursor: str) -> LogCursor | None:
     try:
         return msgspec.msgpack.decode(base64.urlsafe_b64decode(cursor), type=LogCursor) if cursor else None
     except (ValueError, msgspec.DecodeError):
-        raise InputError("`cursor` is not a position in a log: open the logs from the page of the service or task") from None
+        raise InputError(BAD_CURSOR) from None
 
 
 def split_lines(found: Logs, before: LogCursor | None) -> tuple[list[Line], LogCursor]:

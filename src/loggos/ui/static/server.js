@@ -46,6 +46,9 @@ export async function elementOf(response) {
 }
 
 export function localizeTimes(root) {
+  for (const input of root.querySelectorAll("[data-own-zone][value='']")) {
+    input.setAttribute("value", Intl.DateTimeFormat().resolvedOptions().timeZone);
+  }
   for (const element of root.querySelectorAll("time")) {
     const time = new Date(element.dateTime);
     const local = new Date(time - time.getTimezoneOffset() * 60_000).toISOString().replace("T", " ");

@@ -1,0 +1,54 @@
+"""Makes the topics of logs follow their applications: the leader changes their retention, and deletes them. There is no I/O."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.base.state_machine import Command
+from loggos.fleet.logs.policy import retention_of
+from loggos.fleet.tables import FleetTables
+from loggos.fleet.workloads import LogRetention
+from loggos.protocols.kafka.topic_config import CREATE_TIME, DELETE, FOREVER, LOG_SCHEMA, SCHEMA
+from loggos.security.log_topics import LOG_TOPIC_PREFIX
+from loggos.streams.topics.changes import ChangeSettings
+from loggos.streams.topics.commands import DropTopic, Topics
+from loggos.streams.topics.table_rows import Setting
+
+REPLICAS: Final = 3  # A node stores about this many partitions of the topic, which together get the application's size.
+SEGMENTS: Final = 8  # of a full partition. Whole segments are deleted, so the limits are exceeded by up to one.
+SEGMENT_BYTES_RANGE: Final = (1 << 20, 1 << 30)
+BATCH_BYTES_MAX: Final = 16 << 20  # a page of entries, even if JSON has to escape each of its bytes
+
+
+def topic_settings(retention: LogRetention) -> dict[str, str]:
+    """Return the settings on which a topic of logs relies, whatever the brokers' defaults are."""
+    size_bytes = (retention.size_mib << 20) // REPLICAS
+    settings = {
+        SCHEMA: LOG_SCHEMA,
+        "cleanup.policy": DELETE,
+        "compression.type": "producer",
+        "max.message.bytes": BATCH_BYTES_MAX,
+        "message.timestamp.after.max.ms": FOREVER,  # a wrong clock must not stop the shipping
+        "message.timestamp.before.max.ms": FOREVER,
+        "message.timestamp.type": CREATE_TIME,
+        "retention.bytes": size_bytes,
+        "retention.ms": retention.keep_ms,
+        "segment.bytes": min(max(size_bytes // SEGMENTS, SEGMENT_BYTES_RANGE[0]), SEGMENT_BYTES_RANGE[1]),
+        "segment.ms": max(retention.keep_ms // SEGMENTS, 1),
+    }
+    return {name: str(value) for name, value in settings.items()}
+
+
+def log_topic_changes(topics: Topics, fleet: FleetTables) -> list[Command]:
+    """Return the commands that delete the topics of removed applications, and correct the settings of the others."""
+    commands: list[Command] = []
+    for topic in [topic for topic in topics.topics if topic.holds_logs]:
+        application = topic.name.removeprefix(LOG_TOPIC_PREFIX)
+        if application not in fleet.applications:
+            commands.append(DropTopic(topic.id))
+            continue
+        present = {setting.name: setting.value for setting in topic.settings}
+        wanted = present | topic_settings(retention_of(fleet, application))
+        if wanted != present:
+            commands.append(ChangeSettings(topic.id, topic.settings, tuple(Setting(*each) for each in sorted(wanted.items()))))
+    return commands

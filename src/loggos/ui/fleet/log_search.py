@@ -1,0 +1,123 @@
+"""The search of an application's or a workload's logs. It shows what `loggos fleet logs` prints, and follows as `-f` does."""
+
+from __future__ import annotations
+
+import base64
+import shlex
+import time
+from datetime import datetime
+from itertools import islice
+from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import msgspec
+
+from loggos.base.errors import InputError
+from loggos.fleet.logs.entries import NEVER_US, NOTICES, TEXT_CHARS_MAX, Entry, Filter
+from loggos.fleet.logs.messages import Cursor
+from loggos.operations.workloads.log_search import LogSearch
+from loggos.ui.request import DEADLINE_S, NO_QUORUM, Request
+
+LAST_LINES: Final = 500  # without a start time: a few screens
+ENTRIES_MAX: Final = 1_500  # of one response; the browser keeps only a few more
+BAD_CURSOR: Final = "this is not a position in a log: open the logs from the page of the application, service or task"
+
+
+class Feed(msgspec.Struct, frozen=True, array_like=True):
+    """Where following continues. It is in the feed's URL, so the page outlasts any restart."""
+
+    cursor: Cursor
+    notes: list[str]  # of the last response, which are not shown again
+
+
+class Found(NamedTuple):
+    """What a page or a poll shows. `feed` is the URL of the next poll, and `later` that of the next page, if there is one."""
+
+    entries: list[Entry]
+    notes: list[str]
+    feed: str
+    later: str
+    command: str
+
+
+def search_logs(request: Request, name: str) -> Found:
+    """Search the logs of "APP." or of a workload, or with the parameter `cursor` read what has been written since."""
+    wanted = _filter(request)
+    before = _decode(request.text("cursor", ""))
+    stream = request.text("stream", "both")
+    deadline_s = time.monotonic() + DEADLINE_S
+
+    def select(entries: list[Entry]) -> list[Entry]:
+        if time.monotonic() > deadline_s:
+            raise InputError("the search takes too long for a page: give a shorter range of time, or use `loggos fleet logs`")
+        return [each for each in entries if stream in ("both", each.stream) or each.stream == NOTICES]
+
+    follows = wanted.until_us == NEVER_US
+    later = ""
+    with request.clients.fleet() as fleet:  # No two searches are alike, so they would only crowd other reads out of the cache.
+        search = LogSearch(fleet, name, wanted, select=select, will_follow=follows)
+        if before is not None:
+            entries = search.poll(before.cursor)
+            if len(entries) > ENTRIES_MAX:
+                search.notes.append(f"{len(entries) - ENTRIES_MAX:,} lines are not shown, to keep up")
+            entries = entries[-ENTRIES_MAX:]
+        elif wanted.since_us:
+            entries = list(islice(search.entries(), ENTRIES_MAX + 1))
+            if len(entries) > ENTRIES_MAX:  # Entries of one time can be on both pages.
+                later = request.link(from_us=max(entries.pop().time_us, wanted.since_us + 1))
+        else:
+            entries = search.last(LAST_LINES)
+            search.notes += ["earlier lines are not shown: give a start time to see them"] * search.is_cut
+    if not search.facts.is_current:
+        request.mark_stale("State", NO_QUORUM)
+    following = msgspec.msgpack.encode(Feed(search.cursor, search.notes if before else []))
+    feed = request.link(cursor=base64.urlsafe_b64encode(following).decode())
+    is_followed = before is not None or (follows and not later and not search.facts.is_finished)
+    notes = [note for note in search.notes if before is None or note not in before.notes]
+    return Found(entries, notes, feed if is_followed else "", later, _command(request, name, wanted))
+
+
+def _filter(request: Request) -> Filter:
+    text = request.text("search", "")
+    if len(text) > TEXT_CHARS_MAX:
+        raise InputError(f"the text to search for has more than {TEXT_CHARS_MAX:,} characters: shorten it")
+    since, until = _time(request, "since"), _time(request, "until")
+    if since and until and since >= until:
+        raise InputError("the start time is not before the end time: correct one of them")
+    return Filter(
+        since_us=max(_microseconds(since) if since else 0, request.number("from_us", 0)),
+        until_us=_microseconds(until) if until else NEVER_US,
+        texts=(text,) if text else (),
+        ignores_case=True,
+        task=request.number("task", 0),
+    )
+
+
+def _time(request: Request, name: str) -> datetime | None:
+    """Return a parameter's time. Unless it has an offset, it is in the parameter `zone`, which the browser fills in."""
+    text, zone = request.text(name, ""), request.text("zone", "UTC")
+    try:
+        moment = datetime.fromisoformat(text) if text else None
+        return moment.replace(tzinfo=ZoneInfo(zone)) if moment and moment.tzinfo is None else moment
+    except (ValueError, OSError, ZoneInfoNotFoundError):
+        example = "`2026-01-31T14:03`, and a zone such as `UTC` or `Europe/Berlin`"
+        raise InputError(f"{text[:40]!r} in the zone {zone[:40]!r} is not a time: write {example}") from None
+
+
+def _microseconds(moment: datetime) -> int:
+    return max(round(moment.timestamp() * 1e6), 1)
+
+
+def _decode(cursor: str) -> Feed | None:
+    try:
+        return msgspec.msgpack.decode(base64.urlsafe_b64decode(cursor), type=Feed) if cursor else None
+    except (ValueError, msgspec.DecodeError):
+        raise InputError(BAD_CURSOR) from None
+
+
+def _command(request: Request, name: str, wanted: Filter) -> str:
+    words = ["loggos", "fleet", "logs", name.removesuffix("."), *(["--task", str(wanted.task)] if wanted.task else [])]
+    for option in ("since", "until"):
+        if moment := _time(request, option):
+            words += [f"--{option}", moment.isoformat()]
+    return shlex.join(words + [word for text in wanted.texts for word in ("-i", f"--grep={text}")])
