@@ -1,5 +1,8 @@
 """The fleet's pages and actions, the overview and the capacity page, in Chromium."""
 
+from datetime import datetime, timedelta
+from zoneinfo import ZoneInfo
+
 import pytest
 from playwright.sync_api import expect
 
@@ -64,6 +67,39 @@ def test_logs_are_followed_and_each_line_appears_once(live, tab, tmp_path):
     expect(lines).to_contain_text(["first", MARKUP, "red\\xff"])
     assert lines.count() == 3
     tab.check()
+
+
+def test_an_application_s_logs_are_searched_by_time_and_text_in_the_viewer_s_zone(live, tab, tmp_path):
+    source = tmp_path / "lines"
+    source.write_text(f'first\nTraceback (most recent call last):\n  File "a.py", line 1\nKeyError: {MARKUP}\nlast\n')
+    live.apply(service("shop.web", "tail", "-f", str(source), application="shop"))
+    tab.context.new_cdp_session(tab.page).send("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Tokyo"})
+    lines = tab.visit("/applications/logs", name="shop").locator(".stdout")
+    expect(lines).to_contain_text(["first", MARKUP, "last"])
+    shown = datetime.fromisoformat(lines.last.locator("time").inner_text())
+    assert shown.replace(tzinfo=ZoneInfo("Asia/Tokyo")) == datetime.fromisoformat(
+        lines.last.locator("time").get_attribute("datetime")
+    )
+
+    def search(**inputs):
+        for name, value in inputs.items():
+            tab.page.fill(f"[name={name}]", value)
+        tab.main.get_by_role("button", name="Show").click()
+
+    minutes = [(shown + timedelta(minutes=count)).strftime("%Y-%m-%dT%H:%M") for count in (-2, 1, 2)]
+    search(since=minutes[0], search="keyerror")
+    expect(lines).to_have_count(1)
+    with source.open("a") as more:
+        more.write("other\nKeyError again\n")
+    expect(lines).to_contain_text(["Traceback", "KeyError again"])
+    assert lines.count() == 2
+    tab.check()
+    search(until=minutes[1], search="first")
+    expect(tab.main).to_contain_text(f"--until {minutes[1]}:00+09:00 -i --grep=first")
+    expect(lines).to_contain_text(["first"])
+    search(since=minutes[1], until=minutes[2])
+    expect(lines).to_have_count(0)
+    live.call("app.stop", application="shop")
 
 
 def test_failures_are_explained_and_a_task_is_retried(live, tab):
