@@ -94,7 +94,8 @@ def running_database(cluster: str, name: str, *, is_any_kind: bool = False) -> s
     if view.kind != "postgres" and not is_any_kind:
         raise CommandError(Situation.REJECTED, f"{name} is no PostgreSQL: run its own client through `loggos db tunnel {name}`")
     if view.state == "stopped":
-        raise CommandError(Situation.REJECTED, f"{name} is stopped: apply its fleet file to start it")
+        advice = f"run `loggos fleet start {name}`" if "." in name else "apply its fleet file to start it"
+        raise CommandError(Situation.REJECTED, f"{name} is stopped: {advice}")
     if view.primary is None:
         warn(f"{name} is {view.state}; waiting up to {FAILOVER_S:.0f} s for its primary")
         if not poll(lambda: find_database(admin, name).primary, FAILOVER_S, 1):

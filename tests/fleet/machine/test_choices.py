@@ -79,6 +79,7 @@ def test_a_count_and_a_stopped_schedule_outlast_every_kind_of_release(world, cou
         assert world.running() == {"web": 2, "worker": count}
     assert world.states() == "done done done done failed"
     assert [each.user for name in UNNAMED for each in choices_of(world.machine, world.workload(name))] == ["bob", "ann"]
+    assert rows_of(world.machine, world.workload("shop.report")).interruption.endswith("`loggos fleet start shop.report`")
     world.settle(Resume("shop.report"))
     assert world.versions() == {2} and "report" in world.running() and not world.machine.runs_of("shop.report")
 

@@ -135,7 +135,7 @@ def _of_outdated_run(rows: WorkloadRows) -> Iterator[Finding]:
         is_exclusive = rows.spec.is_exclusive or rows.revisions[run.revision].spec.is_exclusive
         what = f"Run {run.id} keeps the settings of revision {run.revision}"
         what += ", and no other run starts until it ends." if is_exclusive else "."
-        advice = f"If it cannot finish, run `loggos fleet stop {rows.name}` and apply again."
+        advice = f"If it cannot finish, {rows.interruption}."
         yield Finding("outdated_run", what, advice, is_problem=is_exclusive and run is not rows.runs[-1])
 
 

@@ -66,6 +66,12 @@ class WorkloadRows:
             runs = [run for run in runs if run.state in sound or run.revision == self.workload.revision] or runs
         return runs[-1] if runs else None
 
+    @property
+    def interruption(self) -> str:
+        """What to do to end a run that hangs, and to continue. `apply` leaves an application's schedule stopped."""
+        then = f"then `loggos fleet start {self.name}`" if self.spec.application and self.spec.cron else "apply again"
+        return f"run `loggos fleet stop {self.name}` and {then}"
+
     def spec_of(self, task: Task) -> WorkloadSpec:
         """Return a task's specification."""
         return self.revisions[task.revision].spec

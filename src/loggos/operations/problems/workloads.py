@@ -152,7 +152,7 @@ def _of_task(rows: WorkloadRows, wall_ms: int) -> Iterator[Found]:
     if is_waiting or blocks_schedule:
         found = _explained("task_stuck", f"Task {rows.name} is held up", rows, wall_ms)
         if not is_waiting:  # a run that has begun keeps its settings, so a `timeout` would not end it
-            found = replace(found, remedy=f"{found.remedy} If it hangs, run `loggos fleet stop {rows.name}` and apply again.")
+            found = replace(found, remedy=f"{found.remedy} If it hangs, {rows.interruption}.")
         yield Found(found, _node_causes(rows))
 
 
