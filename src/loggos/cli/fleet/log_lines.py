@@ -178,13 +178,13 @@ def print_search(
     if is_bounded and search.is_cut:
         warn(f"these are the last {TERMINAL_LINES:,} lines: see earlier ones with --since or --lines")
     warn_if_stale(search.facts.is_current)
-    told = _tell(search, printer, 0)
+    reported = _report(search, printer, 0)
     for batch in search.follow() if is_following else ():
         printer.write(batch)
-        told = _tell(search, printer, told)
+        reported = _report(search, printer, reported)
 
 
-def _tell(search: LogSearch, printer: LinePrinter, told: int) -> int:
-    for note in (*search.notes[told:], *printer.losses()):
+def _report(search: LogSearch, printer: LinePrinter, reported: int) -> int:
+    for note in (*search.notes[reported:], *printer.losses()):
         warn(note)
     return len(search.notes)
