@@ -6,11 +6,13 @@ import fcntl
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 COMPLETE: Final = "loggos-complete"  # its modification time is that of the entry's last use
+SYNCS_MAX: Final = 200  # for more files, one sync of the file system is faster, although it also writes other processes' data
 
 
 @contextmanager
@@ -34,11 +36,22 @@ def last_use_s(path: Path) -> float:
 
 def mark_complete(path: Path, text: str) -> None:
     """Make an entry durable and then mark it, so that a power cut cannot leave the mark beside empty files."""
-    import ctypes
-
     pending = path / f"{COMPLETE}.next"
     pending.write_text(text)
-    with pending.open("rb") as file:  # One sync of the file system is much faster than one for each of many files.
-        if sys.platform != "linux" or ctypes.CDLL(None).syncfs(file.fileno()):
-            os.sync()
+    has_few = len(list(islice(path.rglob("*"), SYNCS_MAX))) < SYNCS_MAX
+    if has_few or not _sync_file_system(pending):
+        for each in (*path.rglob("*"), path):
+            with suppress(OSError):  # a dangling link
+                descriptor = os.open(each, os.O_RDONLY)
+                try:
+                    os.fsync(descriptor)
+                finally:
+                    os.close(descriptor)
     pending.rename(path / COMPLETE)
+
+
+def _sync_file_system(path: Path) -> bool:
+    import ctypes
+
+    with path.open("rb") as file:
+        return sys.platform == "linux" and ctypes.CDLL(None).syncfs(file.fileno()) == 0
