@@ -71,7 +71,7 @@ def test_logs_are_followed_and_each_line_appears_once(live, tab, tmp_path):
 
 def test_an_application_s_logs_are_searched_by_time_and_text_in_the_viewer_s_zone(live, tab, tmp_path):
     source = tmp_path / "lines"
-    source.write_text(f'first\nTraceback (most recent call last):\n  File "a.py", line 1\nKeyError: {MARKUP}\nlast\n')
+    source.write_text(f'first\nfailed\nTraceback (most recent call last):\n  File "a.py", line 1\nKeyError: {MARKUP}\nlast\n')
     live.apply(service("shop.web", "tail", "-f", str(source), application="shop"))
     tab.context.new_cdp_session(tab.page).send("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Tokyo"})
     lines = tab.visit("/applications/logs", name="shop").locator(".stdout")
