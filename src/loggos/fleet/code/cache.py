@@ -54,4 +54,4 @@ def _sync_file_system(path: Path) -> bool:
     import ctypes
 
     with path.open("rb") as file:
-        return sys.platform == "linux" and ctypes.CDLL(None).syncfs(file.fileno()) == 0
+        return sys.platform == "linux" and not ctypes.CDLL(None).syncfs(file.fileno())
