@@ -124,6 +124,12 @@ def test_static_files_are_not_collected_outside_the_project(tmp_path):
     assert "build" not in file["application"] and "outside the project" in str(draft.warnings)
 
 
+@pytest.mark.parametrize("files", [{}, {".python-version": "3.12"}])
+def test_a_python_that_only_the_dockerfile_has_is_named(tmp_path, files):
+    _, draft = drafted(tmp_path, API | files | {"Dockerfile": "FROM python:3.9.7-slim"})
+    assert ('python = "3.9"' in str(draft.warnings)) != bool(files)
+
+
 def test_migrations_that_a_procfile_leaves_out_are_run(tmp_path):
     file, _ = drafted(tmp_path, API | {"Procfile": "web: uvicorn main:app", "alembic.ini": ""})
     assert file["application"]["release"] == "alembic upgrade head"

@@ -11,7 +11,8 @@ from typing import Final
 from loggos.base.errors import InputError
 from loggos.fleet.code.extras import SOURCES_WITH_EXTRAS
 from loggos.fleet.code.folder import IGNORE_NAME
-from loggos.fleet.code.requirements import application_source, declared_extras
+from loggos.fleet.code.python_version import names_python
+from loggos.fleet.code.requirements import Requirements, application_source, declared_extras
 from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
 from loggos.fleet.fleet_file.identity import folder_name
 from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
@@ -115,6 +116,14 @@ def _add_extras(draft: Draft, project: Project) -> None:
         draft.guesses.append(f'These extras or groups are not needed: {others}. Add one with `requirements = "{file}[NAME]"`.')
 
 
+def _warn_of_python(draft: Draft, project: Project) -> None:
+    """Name the Dockerfile's version, because pinned packages often have no wheels for another."""
+    found = re.search(r"(?im)^FROM .*\bpython:(3\.\d+)", project.text("Dockerfile"))
+    if found and not names_python(Requirements(project.folder.resolve())):
+        advice = f'If a requirement cannot be installed, add python = "{found[1]}" to [defaults]'
+        draft.warnings.append(f"Only the Dockerfile names a version of Python, so the nodes' is used. {advice}.")
+
+
 def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
     """Add the build, and return the commands by process type. There are none if the project runs as an image."""
     commands = heroku.read_procfile(project)
@@ -130,6 +139,7 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
         if project.has("Procfile"):
             commands |= frameworks.missing_migrations(draft, project, commands)
         _add_extras(draft, project)
+        _warn_of_python(draft, project)
         _add_hook(draft, project, "bin/pre_compile")
         frameworks.add_static_files(draft, project)
         _add_hook(draft, project, "bin/post_compile")
