@@ -319,17 +319,8 @@ class Server:
                 result = self._supervisor.relay.update(request["services"])
             case "usage":
                 result = [asdict(usage) for usage in self._supervisor.usage()]
-            case "written":
-                self._awaiting_output[call.connection] = int(request["after"])
-                return None
-            case "read_page":
-                self._logs.read_page(request, call.connection)
-                self._close(call)
-                return None
-            case "retain_logs":
-                result = self._logs.store.retain(request["applications"])
-            case "erase_logs":
-                result = self._logs.erase(request["application"], request["tasks"], request["is_repeated"])
+            case "written" | "read_page" | "retain_logs" | "erase_logs":
+                return self._handle_logs(call, request)
             case "read_log" if request["stream"] not in STREAMS:
                 raise ValueError
             case "read_log":
@@ -339,6 +330,19 @@ class Server:
             case unknown:
                 return {"error": f"{UNKNOWN_CALL} {unknown!r}: restart it, as `loggos restart` does"}
         return {"result": result}
+
+    def _handle_logs(self, call: _Call, request: Message) -> Message | None:
+        match request["call"]:
+            case "retain_logs":
+                return {"result": self._logs.store.retain(request["applications"])}
+            case "erase_logs":
+                return {"result": self._logs.erase(request["application"], request["tasks"], request["is_repeated"])}
+            case "written":
+                self._awaiting_output[call.connection] = int(request["after"])
+            case "read_page":
+                self._logs.read_page(request, call.connection)
+                self._close(call)
+        return None
 
     def _answer(self, call: _Call, answer: Message) -> None:
         self._waiting.pop(call.connection, None)
