@@ -76,7 +76,7 @@ def test_a_release_is_followed_and_reverted_and_the_application_removed(live, ta
     assert restarts(live, "notes.web") == 1
     assert tab.act("stop-application", command="loggos fleet stop notes") == "done"
     expect(buttons(tab.visit("/applications/releases", name="notes"))).to_have_text(["Start", "Remove", "Destroy"])
-    assert "type notes to destroy it" in str(tab.act("destroy-application", typed="other"))
+    assert "Type notes to destroy it" in str(tab.act("destroy-application", typed="other"))
     tab.main.locator('[data-action^="/actions/destroy-application"]').click()
     expect(tab.dialog.locator(".listing").first).to_contain_text("secret notes.TOKEN")
     tab.page.keyboard.press("Escape")

@@ -28,7 +28,8 @@ def call(world, principal, route, **arguments):
         return world.propose(command)
 
     access = World().access
-    context = SimpleNamespace(machine=world.machine, access=access, log=SimpleNamespace(leader=1), propose=propose)
+    log = SimpleNamespace(leader=1, level=world.level)
+    context = SimpleNamespace(machine=world.machine, access=access, log=log, propose=propose, answer=lambda *_: None)
     _, kind, handler = WorkloadApi(context).routes[route]
     return asyncio.run(handler(Call(principal, CLIENT), msgspec.convert(msgspec.to_builtins(arguments), kind)))
 

@@ -176,7 +176,8 @@ def test_only_an_application_s_own_bucket_and_certificate_go(secured):
     secured.cli("fs", "mkdir", "/earlier")
 
     def web(name, **fields):
-        return service(name, "sleep", "600", application=name.partition(".")[0], timing={"healthy_ms": 1}, **fields)
+        command = ("sh", "-c", "echo up; exec sleep 600")
+        return service(name, *command, application=name.partition(".")[0], timing={"healthy_ms": 1}, **fields)
 
     own = [
         web("wiki.a", bucket="own"),
@@ -193,8 +194,10 @@ def test_only_an_application_s_own_bucket_and_certificate_go(secured):
     secured.cli("fleet", "stop", "gone", "--remove")
     for host in "wiki.example.org", "wiki2.example.org":
         admin.call("settings/put", kind="certificate", name=host, value={})
+    kinds = lambda: [each["kind"] for each in secured.call("app.inventory", name="wiki.", is_destroyed=True)["goes"]]
+    wait_for(lambda: "topic" in kinds(), "the topic with its logs")
     result = json.loads(secured.cli("fleet", "destroy", "wiki", "--confirm", "wiki", "--json").stdout)
-    assert result["state"] == "removed"
+    assert result["state"] == "removed" and not kinds()
     assert [each["name"] for each in result["stays"] if each["kind"] == "bucket"] == ["/both", "/earlier", "/was"]
     root = root_of(secured)
     assert "/own" not in root and all(each in root for each in ("/both", "/earlier", "/was"))

@@ -1,19 +1,26 @@
 """What the right deploy allows, and the steps of a destruction in the state machine."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.client.grants import make_grants
 from loggos.fleet.applications import ChangeSecrets, Deploy, StopApplication
-from loggos.fleet.commands import DeleteVolumes, SeedDatabase, SetSecret, Stop
+from loggos.fleet.commands import Apply, DeleteVolumes, SeedDatabase, SetSecret, Stop
 from loggos.fleet.removal.commands import SHARED, DestroyApplication, ReportDestruction, RevertKeepingSecrets
 from loggos.fleet.removal.losses import losses
+from loggos.fleet.secrets.store import Changes, SecretStore
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import Kind, LogRetention, Postgres, Redis, SecretRef, VolumeSpec
+from loggos.node.api import ApiError, Call
 from loggos.security.grants import Operation, Principal, ResourceType
+from tests.fleet.api.test_lent_rights import call
 from tests.fleet.machine.test_volumes import VolumeWorld
-from tests.fleet.machine.world import service
+from tests.fleet.machine.world import batch, service
+from tests.fleet.secrets import test_fencing
 
 SETTLE = 30  # ticks
 DATA = (VolumeSpec("data", is_backed_up=True),)
@@ -98,6 +105,29 @@ def test_the_revert_of_a_deployer_keeps_the_stored_secrets():
     world.run(SETTLE)
     assert [(each.name, each.version) for each in world.machine.spec_of(world.workload("shop.web")).secrets] == [("shop.KEY", 1)]
     assert world.machine.secrets_of("shop") == {"shop.KEY": 2, "shop.LATER": 1}
+
+
+DEPLOYER = Principal("ci", grants=tuple(make_grants("ci", "fleet", "*", ["deploy"], is_exact=False, is_deny=False)))
+
+
+def test_a_deployer_stops_only_its_own_temporary_task():
+    world = World(1)
+    world.do(Apply((batch("mine", is_temporary=True), batch("lasting")), user="ci"))
+    world.do(Apply((batch("theirs", is_temporary=True),), user="alice"))
+    call(world, DEPLOYER, "fleet.stop", name="mine")
+    for name in "lasting", "theirs":
+        with pytest.raises(ApiError, match=f"may not stop {name}, which needs the right submit"):
+            call(world, DEPLOYER, "fleet.stop", name=name)
+
+
+def test_a_deployer_adds_no_variable_to_a_workload_that_acts_for_another_user():
+    world = World(1)
+    world.do(Deploy((replace(WEB, may_submit=True),), user="root"))
+    world.run(SETTLE)
+    agent = SimpleNamespace(machine=world.machine, access=test_fencing.World().access, log=SimpleNamespace(level=world.level))
+    change = SecretStore(agent, tuple).routes["secret.change"].handler
+    with pytest.raises(ApiError, match="runs with the rights of user root"):
+        asyncio.run(change(Call(DEPLOYER, test_fencing.CLIENT), Changes("shop", {"BASH_ENV": b"x"})))
 
 
 def report(world, node):

@@ -75,7 +75,7 @@ def require_right_to_lose(context: Agent, call: Call, specs: Iterable[WorkloadSp
     """Raise ApiError if applying the specifications would give up data, and the caller may only deploy them."""
     for spec in specs:
         if may_replace:
-            require_submit(context, call, spec.name, f"apply {spec.name[:80]} with --replace")
+            require_submit(context, call, prefix_of(spec.application) or spec.name, "apply with --replace")
         for loss in losses(context.machine, spec):
             require_submit(context, call, spec.name, loss)
 
