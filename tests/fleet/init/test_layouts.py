@@ -140,3 +140,40 @@ def test_a_build_gets_the_machines_programs_and_registries(tmp_path):
     assert settings.items() >= {"npm_config_registry": "http://npm.test/", "GOPROXY": "http://go.test", "GOFLAGS": "-v"}.items()
     assert not settings.keys() & {"TOKEN", "npm_config_fund"}
     assert program_folders(["/a", "/b"], {"PATH": str(tmp_path / "nvm")}) == ["/a", "/usr/local/go/bin", "/b", f"{tmp_path}/nvm"]
+
+
+def test_a_server_that_renders_pages_is_told_where_the_api_is(tmp_path):
+    frontend = {"package.json": package("next", build="next build"), "a.ts": "fetch(process.env.API_URL)"}
+    frontend[".env.example"] = "API_URL=http://localhost:8000/v1"
+    file, _ = drafted(tmp_path, within("server", API) | within("client", frontend))
+    service = file["service"]["frontend"]
+    assert (service["uses"][-1], service["env"]) == ("web", {"API_URL": "http://${WEB_ADDRESS}/v1"})
+
+
+def test_variables_may_begin_with_the_name_of_the_project(tmp_path):
+    settings = """type Settings struct {
+        Relay int `env:"TALLY_SMTP_PORT"`
+        Port int `default:"3000" env:"TALLY_PORT"`
+        Bind string `env:"TALLY_LISTEN_IP" envDefault:"127.0.0.1"`
+        Site string `default:"http://localhost:3000" env:"TALLY_PUBLIC_URL"`
+        Key string `env:"TALLY_SECRET_KEY"`
+    }"""
+    profiler = 'http.ListenAndServe("127.0.0.1:6060", nil)\nserver.ListenAndServe()'
+    file, draft = drafted(tmp_path, {"go.mod": "module a.org/b/tally/v2", "main.go": go_main(profiler), "settings.go": settings})
+    assert file["service"]["web"]["command"] == "TALLY_PORT=$PORT TALLY_LISTEN_IP=$LOGGOS_HOST bin/tally"
+    assert file["defaults"]["env"]["TALLY_PUBLIC_URL"] == draft.origin and not draft.warnings
+    assert draft.steps == ["loggos secret set TALLY_SECRET_KEY --app shop --generate"]
+
+
+@pytest.mark.parametrize(("choice", "driver"), [("env.DB_CLIENT", "pg"), ("settings.kind", None)])
+def test_a_project_that_also_has_sqlite_is_switched_to_postgres_or_init_says_so(tmp_path, choice, driver):
+    code = f"app.listen(env.PORT); open({choice} || 'sqlite3', env.DB_HOST); link(env.SITE_DOMAIN || 'localhost:3000')"
+    file, draft = drafted(tmp_path, {"package.json": package("express", "pg", "knex", start="node a.js"), "a.js": code}, "a.org")
+    assert (file["defaults"]["env"].get("DB_CLIENT"), file["defaults"]["env"]["SITE_DOMAIN"]) == (driver, "a.org")
+    assert any("can also use SQLite" in each for each in draft.warnings) == (driver is None)
+
+
+def test_packages_are_installed_for_a_server_that_takes_files_from_them(tmp_path):
+    files = {"package.json": package("bootstrap"), "site_/static.py": "STATICFILES_DIRS = ['node_modules/bootstrap']"}
+    file, _ = drafted(tmp_path, DJANGO | files)
+    assert file["application"]["build"] == "npm install --include=dev && python manage.py collectstatic --noinput"

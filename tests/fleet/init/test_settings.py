@@ -133,3 +133,57 @@ def test_a_python_that_only_the_dockerfile_has_is_named(tmp_path, files):
 def test_migrations_that_a_procfile_leaves_out_are_run(tmp_path):
     file, _ = drafted(tmp_path, API | {"Procfile": "web: uvicorn main:app", "alembic.ini": ""})
     assert file["application"]["release"] == "alembic upgrade head"
+
+
+NESTED = """
+class Login(BaseModel):
+    reset_password_secret_key: SecretStr = SecretStr("change-me")
+    allowed_hosts: list[str] = ["localhost"]
+class Store(BaseModel):
+    hostname: str = "postgres"
+    password: str
+class Partner(BaseModel):
+    secret_key: str
+class Payments(BaseSettings):
+    secret_key: str
+    model_config = SettingsConfigDict(env_prefix="stripe_")
+class Settings(BaseSettings):
+    auth: Login = Field(default_factory=Login)
+    database: Store
+    shipping: Partner
+    mail: Partner | None = None
+    model_config = SettingsConfigDict(env_nested_delimiter="__")
+"""
+
+
+def test_nested_settings_are_read_with_their_delimiter(tmp_path):
+    file, draft = drafted(tmp_path, API | {"config.py": NESTED}, "shop.org")
+    variables = file["defaults"]["env"]
+    asked = {"SHIPPING__SECRET_KEY": False, "STRIPE_SECRET_KEY": False}
+    assert secrets_of(draft) == {"AUTH__RESET_PASSWORD_SECRET_KEY": True, **asked}
+    assert (variables["DATABASE__HOSTNAME"], variables["DATABASE__PASSWORD"]) == ("${DB_HOST}", "${DB_PASSWORD}")
+    assert json.loads(variables["AUTH__ALLOWED_HOSTS"]) == ["shop.org"]
+
+
+def test_app_json_does_not_override_the_database_or_ask_for_the_host(tmp_path):
+    written = {"DB_PORT": "5432", "DB_HOST": {}, "DATABASE_USER": "postgres", "ALLOWED_HOSTS": {}}
+    code = "; ".join(f"os.getenv({name!r})" for name in written)
+    file, draft = drafted(tmp_path, API | {"a.py": code, "app.json": json.dumps({"env": written})}, "shop.org")
+    variables = file["defaults"]["env"]
+    assert not secrets_of(draft) and "DB_PORT" not in variables
+    assert (variables["DATABASE_USER"], variables["ALLOWED_HOSTS"]) == ("${DB_USER}", "shop.org")
+
+
+@pytest.mark.parametrize(
+    ("default", "module"), [("", "site_.settings"), ("os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'a')", None)]
+)
+def test_django_gets_its_settings_if_no_entry_point_names_them(tmp_path, default, module):
+    files = {"site_/settings.py": "INSTALLED_APPS = []", "site_/wsgi.py": f"{default}\napplication = get_wsgi_application()"}
+    file, _ = drafted(tmp_path, DJANGO | files | {"manage.py": f"import django\n{default}"})
+    assert file["defaults"]["env"].get("DJANGO_SETTINGS_MODULE") == module
+
+
+@pytest.mark.parametrize(("value", "is_named"), [("'public'", True), ("os.getenv('SECRET_KEY', 'public')", False)])
+def test_a_signing_key_in_the_code_is_named(tmp_path, value, is_named):
+    _, draft = drafted(tmp_path, API | {"defaults.py": f"SECRET_KEY = {value}"})
+    assert any("defaults.py has SECRET_KEY" in each for each in draft.warnings) == is_named

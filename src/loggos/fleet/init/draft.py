@@ -81,6 +81,13 @@ class Draft:
         self.steps.remove(command)
         return command
 
+    def provide(self, *names: str) -> None:
+        """Leave variables to a database of the file. A value or secret from app.json would take precedence."""
+        for name in names:
+            self.withdraw_secret(name)
+            self.tables.get("defaults.env", {}).pop(name, None)
+            self.provided.add(name)
+
     def use(self, name: str, variable: str) -> None:
         """Let all workloads use a database, which sets the variable."""
         used, comment = self.tables["defaults"].get("uses", ([], ""))

@@ -21,6 +21,7 @@ _SERVES_BUILD: Final = (
     r"""(?i)(static|send_?file|embed|front|client|\bweb|\bui\b|\.\./).*(?<=["'/ :])(dist|build|out)(["'/]|$)"""
     r"""|["']dist["']|django_vite|webpack_loader"""
 )
+_READS_PACKAGES: Final = r"node_modules|\bnpm\.finders"
 _PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")
 _LOCAL_ORIGIN: Final = re.compile(r"https?://(localhost|127\.0\.0\.1)(:\d+)?")
 
@@ -72,7 +73,9 @@ def find_frontend(draft: Draft, root: Project, server: Project) -> Project | Non
         is_covered = server.language == "node" and (folder == server.folder or not name or name in own_build)
         if is_covered or "workspaces" in package.package:
             continue
-        if chosen is None and node.build_script(package) and package.requires(*node.BUNDLERS):
+        is_bundled = node.build_script(package) and package.requires(*node.BUNDLERS)
+        is_read = server.language != "node" and package.package_table("dependencies") and server.mentions(_READS_PACKAGES)
+        if chosen is None and (is_bundled or (is_read and not node.build_script(package))):
             chosen = package
         else:
             path = posixpath.join(name, "package.json")
@@ -110,7 +113,7 @@ def add_frontend(draft: Draft, root: Project, server: Project, frontend: Project
     command = ""
     if is_site and not builds_elsewhere and not server.mentions(_SERVES_BUILD):
         command = node.site_command(draft, frontend, steps)
-    if not command and server.language != "node" and not server.mentions("node_modules"):
+    if not command and server.language != "node" and not server.mentions(_READS_PACKAGES):
         steps.append("rm -rf node_modules")
     enter = [] if base == "." else [f"cd {shlex.quote(base)}"]
     draft.append_command("build", " && ".join([*enter, *steps]), is_first=True)
@@ -138,6 +141,8 @@ def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -
     for name, variable in read_variables(frontend).items():
         value = examples.get(name) or variable.default or ""
         if not _PUBLIC.fullmatch(name):
+            if has_server and re.search(r"(API|BACKEND)\w*_URL$", name) and _LOCAL_ORIGIN.match(value):
+                _lead_to_server(draft, name, _LOCAL_ORIGIN.sub("", value))
             continue
         if has_server and (_LOCAL_ORIGIN.match(value) or (not value and re.search("(API|BACKEND|SERVER)\\w*_URL", name))):
             is_apart = draft.get(f"service.{WEB}", "route") == [f"api.{draft.host}"]
@@ -148,6 +153,14 @@ def add_public_variables(draft: Draft, frontend: Project, *, has_server: bool) -
             draft.add_variable(name, value, "the build writes it into the pages")
         elif variable.default is None or _LOCAL_ORIGIN.match(value):
             draft.open_variables.append(name)
+
+
+def _lead_to_server(draft: Draft, name: str, path: str) -> None:
+    """Tell a frontend that renders its pages on a node where it reaches the server."""
+    if draft.tables.keys() >= {"service.frontend", f"service.{WEB}"}:
+        used = draft.get("defaults", "uses")
+        draft.put("service.frontend", "uses", [*(used if isinstance(used, list) else []), WEB])
+        draft.put("service.frontend", f"env.{name}", f"http://${{{WEB.upper()}_ADDRESS}}{path}")
 
 
 def _relative(root: Project, part: Project) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 
 from loggos.fleet.init.draft import PROXY_PORT, WEB, Draft
 from loggos.fleet.init.project import Project
-from loggos.fleet.init.variables import read_variables
+from loggos.fleet.init.variables import Variable, read_variables
 
 SERVES: Final = (
     r"\.listen\(|createServer\(|\bserve\(\{|ListenAndServe|\.(Run|Start|Listen)\((\)|\"[\w.]*:|\w*([aA]ddr|[pP]ort))"
@@ -19,25 +19,36 @@ _FLAG: Final = (  # of Go's flag package, of Cobra, and of argparse
     r"""((?:(?:http|listen|server|web)[-_.]?)?(?:port|addr|address)|listen|http|bind)["'](, *":)?"""
 )
 _FIXED: Final = (
-    r"""(?:listen|Listen\w*|Run|Start)\(\s*["']?(?:[\w.]*:)?(\d{2,5})\b""",
+    r"""(?:listen|Listen\w*|Run|Start)\(\s*["']?(?:[\w.]*:)?(?!6060)(\d{2,5})\b""",  # 6060 is for Go's profiler.
     r"""(?:Addr|addr)\w*\s*(?::=|=|:)\s*"[\w.]*:(\d{2,5})\"""",
     r"""(?i)\b(?:server_?|http_?|default_?)?port\s*(?::=|=|:)\s*["']?:?(?!5432|6379|3306|587|465|25\b)(\d{2,5})\b""",
 )
 _LOOPBACK: Final = r"""(?:listen|Listen\w*|Run|Start|Addr:|run)\(?[^\n=(]{0,40}=? *["'](?:localhost|127\.0\.0\.1)[:"']"""
 
 
+def _is_own(project: Project, variable: Variable, pattern: str) -> bool:
+    """Return whether a variable's name is the project's, followed by a match of the pattern."""
+    return variable.name.startswith(project.prefixes) and re.fullmatch(pattern, variable.purpose) is not None
+
+
+def _is_host(project: Project, variable: Variable) -> bool:
+    is_named = re.fullmatch(r"(\w+_)?(LISTEN|BIND)_(HOST|IP|IPV4)", variable.name) or _is_own(project, variable, "HOST")
+    return bool(is_named) and variable.default in ("localhost", "127.0.0.1")
+
+
 def listening(draft: Draft, project: Project, command: str) -> str:
     """Return the command with what passes $PORT to it. A port that is fixed in the code goes into the draft instead."""
     variables = read_variables(project)
-    if path := project.mentions(_LOOPBACK):
+    hosts = [name for name, each in variables.items() if name == "HOST" or _is_host(project, each)]
+    if not hosts and (path := project.mentions(_LOOPBACK)):
         draft.warnings.append(f"{path} seems to listen only on localhost. On several machines, it must listen on 0.0.0.0.")
-    command = f"HOST=$LOGGOS_HOST {command}" if "HOST" in variables else command
+    command = "".join(f"{name}=$LOGGOS_HOST " for name in hosts) + command
     if "PORT" in variables or (project.requires("gin") and project.mentions(r"\.Run\(\)")):  # Gin reads it.
         return command
-    for name in variables:
-        if re.fullmatch(f"{_OWN}PORT", name):
+    for name, variable in variables.items():
+        if re.fullmatch(f"{_OWN}PORT", name) or _is_own(project, variable, "PORT"):
             return f"{name}=$PORT {command}"
-        if re.fullmatch(f"({_OWN})?ADDR(ESS)?", name):
+        if re.fullmatch(f"({_OWN})?ADDR(ESS)?", name) or _is_own(project, variable, "ADDR(ESS)?|LISTEN"):
             return f"{name}=$LOGGOS_HOST:$PORT {command}"
     for _, found in project.search(_FLAG):
         is_number = "port" in found[1] and not found[2]

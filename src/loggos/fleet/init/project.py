@@ -59,6 +59,16 @@ class Project:
         return list(toml_table(self.folder / "pyproject.toml", "project", "scripts"))
 
     @cached_property
+    def prefixes(self) -> tuple[str, ...]:
+        """The project's own names in the form in which they begin its variables, such as "SHOP_"."""
+        if self.language == "go":
+            names = re.findall(r"(?m)^module .*?([\w-]+)(?:/v\d+)?\W*$", self.text("go.mod"))
+        else:
+            table = self.package if self.language == "node" else toml_table(self.folder / "pyproject.toml", "project")
+            names = [str(table.get("name", "")).rpartition("/")[2]]
+        return tuple(f"{name.upper().replace('-', joint)}_" for name in names if name for joint in ("_", ""))
+
+    @cached_property
     def package(self) -> dict[str, Any]:
         """The content of package.json."""
         try:

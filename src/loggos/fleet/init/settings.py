@@ -14,12 +14,15 @@ from loggos.fleet.secrets.variables import variable_problem
 
 # Any random value will do for these. Others, such as STRIPE_SECRET_KEY, come from elsewhere.
 _SIGNING_KEY: Final = re.compile(
-    r"((DJANGO|FLASK|APP|JWT|SESSION|COOKIE|CSRF|(NEXT|BETTER_)?AUTH|ACCESS|REFRESH|TOKEN|SECURITY)_)*(SECRET(_?KEY)?|SIGNING_KEY)"
+    r"((DJANGO|FLASK|APP|JWT|SESSION|COOKIE|CSRF|(NEXT|BETTER_)?AUTH|ACCESS|REFRESH|TOKEN|SECURITY|RESET|PASSWORD|VERIFICATION)_)*"
+    r"(SECRET(_?KEY)?|SIGNING_KEY)"
     r"|SECURITY_PASSWORD_SALT|(JWT|SESSION)_KEY"
 )
+_OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
 _USERS_OWN: Final = re.compile(r"SECRET|CREDENTIAL|(PASS|PASSWORD|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$")
 _PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
 _OWN_ADDRESS: Final = re.compile(r"(SITE|BASE|APP|PUBLIC|FRONTEND|CLIENT|NEXTAUTH)_(URL|ROOT|HOST|ORIGIN)|ORIGIN")
+_FIXED_KEY: Final = r"""^(SECRET_KEY|\w+\.secret_key|\w+\.config\[.SECRET_KEY.\]) *= *b?["'][^"']"""
 _DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(default *= *)?["']?(?i:true|1)["']?[,)]).*"""
 
 
@@ -28,11 +31,13 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
     if manage_command(project):
         _choose_django_settings(draft, project)
     for name, variable in variables.items():
+        if variable.purpose.endswith(("ALLOWED_HOSTS", "TRUSTED_ORIGINS")):
+            draft.withdraw_secret(name)  # app.json asks for them, because it cannot know the host.
         if variable_problem(name) or name == "HOST" or draft.has_variable(name):
             continue
         example = examples.get(name)
         is_needed = variable.is_required or (variable.default is None and example is not None)
-        if _SIGNING_KEY.fullmatch(name.upper().removeprefix(variable.prefix.upper())):
+        if _SIGNING_KEY.fullmatch(variable.purpose) and not _OTHER_SERVICE.match(variable.prefix):
             draft.add_secret(name, is_generated=True)
         elif (value := _usual_value(draft, variable, is_needed)) is not None:
             draft.add_variable(name, json.dumps([value]) if variable.is_json else value)
@@ -46,12 +51,16 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
             draft.open_variables.append(name)
     if path := project.mentions(r"\bst\.secrets\b"):
         draft.warnings.append(f"{path} reads st.secrets, which needs .streamlit/secrets.toml. Make it read os.environ instead.")
+    has_key = any(_SIGNING_KEY.fullmatch(each.purpose) for each in variables.values())
+    fixed = [path for path, _ in project.search(_FIXED_KEY) if not FOR_DEVELOPERS.search(path)]
+    if fixed and not has_key:
+        draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
     if manage_command(project):
         _check_django(draft, project, variables)
 
 
 def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | None:
-    name = variable.name.upper().removeprefix(variable.prefix.upper())
+    name = variable.purpose
     is_local = "//localhost" in (variable.default or "")
     if name.endswith("ALLOWED_HOSTS"):
         return draft.host
@@ -59,6 +68,8 @@ def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | Non
         return draft.origin
     if _OWN_ADDRESS.fullmatch(name) and (is_local or (is_needed and name != "BASE_URL")):
         return draft.origin
+    if re.fullmatch("((DEFAULT|SITE|APP|PUBLIC)_)?DOMAIN", name) and (variable.default or "").startswith("localhost"):
+        return draft.origin.partition("//")[2]
     if name.endswith("SSL_REDIRECT") and draft.is_local:
         return "False"
     if not variable.is_required:
@@ -78,6 +89,8 @@ def _choose_django_settings(draft: Draft, project: Project) -> None:
         else:
             advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
             draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
+    if not project.mentions("DJANGO_SETTINGS_MODULE") and (path := project.mentions(r"^INSTALLED_APPS\b")):
+        draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "no module names the settings")
 
 
 def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:

@@ -25,8 +25,9 @@ _REDIS_CLIENTS: Final = (
     "ioredis", "bullmq", "go-redis",
 )  # fmt: skip
 _COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
-_DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_?"
+_DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_{0,2}"
 _URL: Final = re.compile(f"{_DATABASE}(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
+_ENGINE: Final = re.compile(r"DB|(\w+_)?(DB|DATABASE|SQL)_+(ENGINE|TYPE|DRIVER|DIALECT|CLIENT)")
 _READS_DATABASE_URL: Final = r"""dj_database_url\.config\(|env\.(dj_)?db(_url)?\((?!\s*["'])|_heroku\.settings\("""
 _PARTS: Final = {
     "HOST": "HOST|HOSTNAME|SERVER", "PORT": "PORT", "USER": "USER|USERNAME", "PASSWORD": "PASS|PASSWORD|PWD",
@@ -60,7 +61,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
         schemes = {url: _scheme(project, written.get(url) or (url in variables and variables[url].default) or "") for url in urls}
         _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
-        _choose_engine(draft, project, variables)
+        if not _choose_engine(draft, project, variables) and sqlite and not urls:
+            draft.warnings.append(f"{sqlite} can also use SQLite, whose data each restart LOSES. Check that it takes PostgreSQL.")
     elif sqlite:
         _keep_sqlite(draft, project, sqlite, urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name)])
     elif other:
@@ -109,7 +111,7 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
         if scheme == "postgres" and project.language == "node":  # Its drivers read only this URL's certificate.
             values[variable] = f"${{{prefix}_URL}}"
     for variable, value in values.items():
-        draft.provided.add(variable)
+        draft.provide(variable)
         if value != f"${{{variable}}}" and (variable, value) != ("DATABASE_URL", f"${{{prefix}_URL}}"):
             draft.add_variable(variable, value)
     if any(value != f"${{{prefix}_URL}}" for value in values.values()):
@@ -125,14 +127,18 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
         draft.warnings.append("Cannot tell what creates the database's tables. If a command does, make it the `release` command.")
 
 
-def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable]) -> bool:
+    """Set the variables that choose the kind of database and migrate it, and return whether one chooses."""
+    switches = [name for name in variables if _ENGINE.fullmatch(name)]
     for name, variable in variables.items():
-        if re.fullmatch(r"DB|(\w+_)?(DB|DATABASE|SQL)_(ENGINE|TYPE|DRIVER|DIALECT)", name):
+        if name in switches:
             engine = "postgres" if project.mentions(r"""["']postgres["']""") else "postgresql"
+            engine = "pg" if project.requires("knex") and name.endswith("CLIENT") else engine
             is_module = "backends" in (variable.default or "") or project.mentions(rf"""ENGINE["']: *[\w.]+\(["']{name}""")
             draft.add_variable(name, "django.db.backends.postgresql" if is_module else engine)
         elif re.fullmatch(r"(\w+_)?(RUN_MIGRATIONS|AUTO_?MIGRATE)", name):
             draft.add_variable(name, "true")
+    return bool(switches)
 
 
 def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str]) -> None:
@@ -187,11 +193,10 @@ def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], i
     name = "redis-server" if "service.redis" in draft.tables else "redis"
     draft.use(name, "REDIS_URL")
     draft.remark(f"redis.{name}", "With replicas = 3, Redis outlasts the loss of a node.")
-    draft.provided |= {"REDIS_URL", "REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD", "REDIS_USER"}
+    draft.provide("REDIS_URL", "REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD", "REDIS_USER", *urls, *queues)
     other = f"To keep another, remove it, also from `uses`, and run `loggos secret set REDIS_URL --app {draft.name}`"
     draft.guesses.append(f"[redis.{name}] provides $REDIS_URL. It needs Redis or Valkey on the nodes. {other}.")
     for variable in [*urls, *queues]:
-        draft.withdraw_secret(variable)
         draft.add_variable(variable, "${REDIS_URL}")
     if not (is_read or queues or variables.keys() >= {"REDIS_HOST", "REDIS_PORT", "REDIS_PASSWORD"}):
         draft.warnings.append("The project uses Redis, but its code does not seem to read $REDIS_URL: make it connect there.")

@@ -23,9 +23,10 @@ _NAME: Final = r"([A-Z][A-Z0-9_]+)"
 _PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.)?config(\.\w+)?", re.IGNORECASE)
 _RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")
 _FALLBACK: Final = r"""(?:["']\]?!? *(?:\|\||\?\?|,)|!? *(?:\|\||\?\?))\s*(?:["'`]([^"'`\n]*)|(?=\S))"""
+_SCHEMA: Final = r"(?:(?:z|Joi)\b|(?:str|num|bool|port|host|url)\()"  # Zod, Joi and envalid
 _PATTERNS: Final = {
     "python": rf"""(?:env\w*(?:\.\w+)?[(\[]|(?<!\.)config(?:\.\w+)?[(\[])\s*["']{_NAME}(?=["'])""",
-    "node": rf"""(?:\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[cC]onfig\w*\.get\w*(?:<\w+>)?\(|^\s+(?=\w+: *(?:z|Joi)\b))["']?{_NAME}\b""",
+    "node": rf"""(?:\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[cC]onfig\w*\.get\w*(?:<\w+>)?\(|^\s+(?=\w+: *{_SCHEMA}))["']?{_NAME}\b""",
     "go": rf"""(?:(?:[eE]nv|viper\.)\w*(?:\.\w+)?\(|(?:env|envconfig|mapstructure):|^\s*(?="\w+":))"{_NAME}(?=[",])""",
 }
 
@@ -37,8 +38,13 @@ class Variable(NamedTuple):
     path: str
     is_required: bool = False  # The code fails without it.
     default: str | None = None
-    prefix: str = ""  # with which a class of settings begins all its names
+    prefix: str = ""  # with which the project, or a class of settings, begins its names
     is_json: bool = False
+
+    @property
+    def purpose(self) -> str:
+        """The name without its prefix, in upper case, and with one underscore after the name of a group."""
+        return self.name.upper().removeprefix(self.prefix.upper()).replace("__", "_")
 
 
 def read_variables(project: Project) -> dict[str, Variable]:
@@ -48,14 +54,18 @@ def read_variables(project: Project) -> dict[str, Variable]:
         line = match.string[match.start() : match.end() + 200].partition("\n")[0]
         is_demanded = re.search(r"\brequired\b|OrThrow|: *z\.", line) and not re.search(r"(?i)default|optional|false", line)
         is_required = project.language != "python" and bool(is_demanded)
-        found.append(Variable(match[1], path, is_required, (match[3] or "") if match[2] else None))
+        whole = match.string[match.string.rfind("\n", 0, match.start()) + 1 : match.start()][-200:] + line
+        stated = re.search(r"""(?i)default: *["']([^"']+)""", whole)  # as in Go's tags
+        default = stated[1] if stated else (match[3] or "") if match[2] else None
+        found.append(Variable(match[1], path, is_required, default))
     for path, match in project.search(r"\{([^{}]{1,2000})\} *= *process\.env\b|import \{([^{}]+)\} from .\$env/static"):
         found += [Variable(name, path, bool(match[2])) for name in re.findall(rf"(?<!: )\b{_NAME}\b", match[1] or match[2])]
     variables: dict[str, Variable] = {}
     for each in found:
         known = variables.get(each.name)
         if not FOR_DEVELOPERS.search(each.path) and (known is None or each.is_required > known.is_required):
-            variables[each.name] = each
+            prefix = each.prefix or next((own for own in project.prefixes if each.name.startswith(own)), "")
+            variables[each.name] = each._replace(prefix=prefix)
     return variables
 
 
@@ -117,16 +127,30 @@ def _read_at(node: ast.AST, path: str, has_library: bool) -> Variable | None:
 def _settings_fields(trees: dict[str, ast.Module]) -> Iterator[Variable]:
     """Yield the fields of pydantic's BaseSettings and of its subclasses."""
     pending = [(path, node) for path, tree in trees.items() for node in tree.body if isinstance(node, ast.ClassDef)]
+    classes = {node.name: node for _, node in pending}
     options: dict[str, dict[str, str]] = {"BaseSettings": {}}
     while ready := [(path, node) for path, node in pending if any(_base(each) in options for each in node.bases)]:
         for path, node in ready:
             pending.remove((path, node))
-            own = re.findall(r"""\b(env_prefix|case_sensitive)'? *[=:] *'?(\w*)""", ast.unparse(node))
+            own = re.findall(r"""\b(env_prefix|env_nested_delimiter|case_sensitive)'? *[=:] *'?(\w*)""", ast.unparse(node))
             inherited = {key: value for each in node.bases for key, value in options.get(_base(each), {}).items()}
             options[node.name] = inherited | dict(own)
             if not re.match("Test|Dev|Local", node.name):
-                fields = (_field(each, path, options[node.name]) for each in node.body if isinstance(each, ast.AnnAssign))
-                yield from (each for each in fields if each and is_variable(each.name))
+                yield from (each for each in _fields(node, path, options[node.name], classes) if is_variable(each.name))
+
+
+def _fields(model: ast.ClassDef, path: str, options: dict[str, str], classes: dict[str, ast.ClassDef]) -> Iterator[Variable]:
+    """Yield the variables of a class. A field whose type is one of the project's `classes` may stand for that one's."""
+    others = {name: each for name, each in classes.items() if each is not model}
+    for node in model.body:
+        if not isinstance(node, ast.AnnAssign) or not (variable := _field(node, path, options)):
+            continue
+        inner = others.get(re.sub(r"^Optional\[|\]$| \| None$|'", "", ast.unparse(node.annotation)))
+        delimiter = options.get("env_nested_delimiter")
+        nested = options | {"env_prefix": f"{variable.name}{delimiter}"}
+        parts = list(_fields(inner, path, nested, others)) if inner and delimiter else []
+        for each in parts or [variable]:
+            yield each._replace(is_required=each.is_required and variable.is_required, prefix=variable.prefix)
 
 
 def _field(node: ast.AnnAssign, path: str, options: dict[str, str]) -> Variable | None:
