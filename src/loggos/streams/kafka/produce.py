@@ -84,11 +84,9 @@ class PendingProduce(DeferredResponse):
             on_done(AppendResult(partition))
         elif partition is broker.offsets_view.replica:
             on_done(AppendResult(Code.INVALID_TOPIC_EXCEPTION, reason="this internal topic is read-only: commit offsets instead"))
-        elif partition.log.settings.loggos_schema == LOG_SCHEMA and self._writes_logs_as_user(broker, partition):
-            on_done(AppendResult(Code.INVALID_TOPIC_EXCEPTION, reason="only the nodes write to a topic of logs"))
         elif data.records is None:
             on_done(AppendResult(Code.CORRUPT_MESSAGE, reason="there are no records"))
-        elif batch is not None and (rejection := self._rejection(topic, partition, data, batch)):
+        elif batch is not None and (rejection := self._rejection(broker, topic, partition, data, batch)):
             on_done(rejection)
         elif is_transactional(data.records):
             name = message.transactional_id or ""
@@ -104,7 +102,7 @@ class PendingProduce(DeferredResponse):
         return topic is not None and topic.holds_logs and not self._request.is_from_shipper
 
     def _rejection(
-        self, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
+        self, broker: Broker, topic: str | bytes, partition: LocalReplica, data: PartitionData, batch: BatchHeader
     ) -> AppendResult | None:
         """Return the error with which a produced batch is rejected before it is appended, or None if it may proceed.
 
@@ -113,6 +111,8 @@ class PendingProduce(DeferredResponse):
         """
         if partition.leader_state is None:
             return AppendResult(Code.NOT_LEADER_OR_FOLLOWER)
+        if partition.log.settings.loggos_schema == LOG_SCHEMA and self._writes_logs_as_user(broker, partition):
+            return AppendResult(Code.INVALID_TOPIC_EXCEPTION, reason="only the nodes write to a topic of logs")
         if batch.codec == ZSTD and self._request.version < ZSTD_FROM:
             return AppendResult(Code.UNSUPPORTED_COMPRESSION_TYPE, reason=f"zstd needs Produce version {ZSTD_FROM} or later")
         try:
