@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from loggos.base.errors import InputError
+from loggos.fleet.code.archive import file_digest
 from loggos.fleet.code.installer import user_settings
 from loggos.fleet.code.lock import Target
 from loggos.fleet.code.requirements import Packaging
@@ -262,3 +263,16 @@ def test_a_missing_python_says_what_to_do(machines: Machines) -> None:
         machines.run(machines.pack({".python-version": "3.39"}), "")
     with pytest.raises(InputError, match=r"Loggos does not run on Python 3\.39"):
         machines.pack({"requirements.txt": "loggos"})
+
+
+def test_vendoring_is_advised_only_if_the_index_does_not_deliver(machines: Machines) -> None:
+    source = write_files(machines.root / "public/broken", {"broken-1.0.tar.gz": "not an archive"}) / "broken-1.0.tar.gz"
+    source.with_name("index.html").write_text(f'<a href="{source.name}">{source.name}</a>')
+    pin = f'[[packages]]\nname = "broken"\nversion = "1.0"\nsdist = {{ url = "{machines.url}/public/broken/{source.name}", '
+    lock = f'lock-version = "1.0"\ncreated-by = "hand"\n{pin}hashes = {{ sha256 = "{file_digest(source)}" }} }}\n'
+    archive = machines.pack({"pylock.toml": lock})
+    with pytest.raises(InputError, match=r"cannot be installed \(a package has no wheel, and its source is faulty"):
+        machines.run(archive, "")
+    shutil.rmtree(source.parent)
+    with pytest.raises(InputError, match="--vendor"):
+        machines.run(archive, "")

@@ -27,6 +27,7 @@ from loggos.fleet.code.tool import VARIABLE, ToolError, Uv, find_uv
 from loggos.fleet.runner.missing_programs import missing_program
 
 CAUSE_BYTES: Final = 380  # the runner keeps 400 bytes of the last line
+_NOT_DELIVERED: Final = r"Failed to fetch|error sending request|timed out|was not found in|no version of|--find-links|[Nn]etwork"
 _NO_LOGGOS: Final = "No module named 'loggos': this environment has only its requirements, so add loggos to them"
 
 
@@ -97,7 +98,11 @@ def _hint(lock: Lock, output: str) -> str:
         return f" ({missing})"
     if "The build backend returned an error" in output:
         return " (a package has no wheel: install its build dependencies on the nodes, or set `python` to a version with one)"
-    return " (if the nodes cannot reach the index, apply with --vendor)"
+    if re.search(_NOT_DELIVERED, output):
+        return " (if the nodes cannot reach the index, apply with --vendor)"
+    if re.search(r"Failed to [\w ]*build|invalid metadata", output):
+        return " (a package has no wheel, and its source is faulty: require another version, or set `python` to one with a wheel)"
+    return ""
 
 
 def _add_command(path: Path, name: str, *command: str) -> None:
