@@ -187,3 +187,10 @@ def test_django_gets_its_settings_if_no_entry_point_names_them(tmp_path, default
 def test_a_signing_key_in_the_code_is_named(tmp_path, value, is_named):
     _, draft = drafted(tmp_path, API | {"defaults.py": f"SECRET_KEY = {value}"})
     assert any("defaults.py has SECRET_KEY" in each for each in draft.warnings) == is_named
+
+
+@pytest.mark.parametrize(("other", "is_named"), [("cp38-cp38", True), ("cp38-abi3", False), ("cp399-cp399", False)])
+def test_the_last_python_for_which_a_lock_has_wheels_is_named(tmp_path, other, is_named):
+    wheels = "".join(f'{{file = "Old_One-1.0-{tag}-manylinux1_x86_64.whl"}},' for tag in ("cp39-cp39", other))
+    _, draft = drafted(tmp_path, {"main.py": API["main.py"], "pyproject.toml": "", "poetry.lock": f"files = [{wheels}]"})
+    assert ('old_one only up to Python 3.9. If it cannot be installed, add python = "3.9"' in str(draft.warnings)) == is_named

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -12,7 +13,7 @@ from loggos.base.errors import InputError
 from loggos.fleet.code.extras import SOURCES_WITH_EXTRAS
 from loggos.fleet.code.folder import IGNORE_NAME
 from loggos.fleet.code.python_version import names_python
-from loggos.fleet.code.requirements import Requirements, application_source, declared_extras
+from loggos.fleet.code.requirements import Requirements, application_source, declared_extras, optional_text
 from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
 from loggos.fleet.fleet_file.identity import folder_name
 from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
@@ -117,11 +118,25 @@ def _add_extras(draft: Draft, project: Project) -> None:
 
 
 def _warn_of_python(draft: Draft, project: Project) -> None:
-    """Name the Dockerfile's version, because pinned packages often have no wheels for another."""
+    """Name the version that a lock or the Dockerfile suggests, because pinned packages often have no wheels for another."""
+    source = application_source(project.folder.resolve())
+    if source and source.suffix == ".lock" and (last := _last_wheels(source)) and last[0] < sys.version_info.minor:
+        advice = f'If it cannot be installed, add python = "3.{last[0]}" to [defaults]'
+        draft.warnings.append(f"{source.name} has wheels of {last[1]} only up to Python 3.{last[0]}. {advice}.")
+        return
     found = re.search(r"(?im)^FROM .*\bpython:(3\.\d+)", project.text("Dockerfile"))
     if found and not names_python(Requirements(project.folder.resolve())):
         advice = f'If a requirement cannot be installed, add python = "{found[1]}" to [defaults]'
         draft.warnings.append(f"Only the Dockerfile names a version of Python, so the nodes' is used. {advice}.")
+
+
+def _last_wheels(lock: Path) -> tuple[int, str] | None:
+    """Return the last minor version of Python for which all packages with Linux wheels have one, and the package that ends it."""
+    wheels = re.findall(r"\b(\w+)-\d[\w.!+]*-(?:cp3(\d+)|[\w.]+)-(\w+)-(?:manylinux|any)", optional_text(lock).lower())
+    portable = {name for name, _, interface in wheels if interface in ("abi3", "none") or name.startswith("backports")}
+    minors = sorted((int(minor), name) for name, minor, _ in wheels if minor and name not in portable)
+    last = {name: minor for minor, name in minors}
+    return min(((minor, name) for name, minor in last.items()), default=None)
 
 
 def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
