@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from loggos.client import kafka_admin
 from loggos.client.kafka_admin import EARLIEST, LATEST
-from loggos.fleet.logs.entries import Entry, Key, Page, Query, packed
+from loggos.fleet.logs.entries import NOTICES, Entry, Key, Page, Query, packed
 from loggos.operations.logs.batches import DISORDER_MS, Checkpoint, StoredBatch, encode_batch
 from loggos.protocols.kafka.client import Kafka, KafkaFailure, raise_for_error
 from loggos.protocols.kafka.errors import Code
@@ -127,7 +127,7 @@ class LogPartition:
         window = self._window(replace(query, since_us=since_us, until_us=until_us), tail)
         found, following = self._collect(window, tail)
         if following is None and (window.since_us, window.until_us) != (since_us, until_us):
-            following = (window.since_us if query.is_backward else window.until_us, 0, "", 0)
+            following = (window.since_us if query.is_backward else window.until_us, 0, NOTICES, 0)  # no task is 0
         trimmed_us = self._fetch(tail.start, 1)[0].header.first_ms * 1000 if tail.start else 0
         return Page(packed(found), following, trimmed_us=trimmed_us)
 
