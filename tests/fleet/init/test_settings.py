@@ -194,3 +194,25 @@ def test_the_last_python_for_which_a_lock_has_wheels_is_named(tmp_path, other, i
     wheels = "".join(f'{{file = "Old_One-1.0-{tag}-manylinux1_x86_64.whl"}},' for tag in ("cp39-cp39", other))
     _, draft = drafted(tmp_path, {"main.py": API["main.py"], "pyproject.toml": "", "poetry.lock": f"files = [{wheels}]"})
     assert ('old_one only up to Python 3.9. If it cannot be installed, add python = "3.9"' in str(draft.warnings)) == is_named
+
+
+def test_a_synchronous_and_an_asynchronous_url_get_their_own_drivers(tmp_path):
+    files = {"a.py": "env('DATABASE_URL'), env('DATABASE_ASYNC_URL'), AsyncEngine"}
+    file, draft = drafted(tmp_path, API | files | {"requirements.txt": "uvicorn\nsqlalchemy\nasyncpg\npsycopg2"})
+    variables = file["defaults"]["env"]
+    assert (variables["DATABASE_URL"], variables["DATABASE_ASYNC_URL"]) == (f"postgresql{LOGIN}", f"postgresql+asyncpg{LOGIN}")
+    assert not secrets_of(draft)
+
+
+@pytest.mark.parametrize(
+    ("files", "named"),
+    [
+        ({"Dockerfile": 'VOLUME ["/app/notes"]'}, "/app/notes"),
+        ({"Dockerfile": "RUN mkdir -p /app/logs /app/data"}, "/app/data"),
+        ({"a.py": "SHOP_UPLOAD_PATH = 'uploads'"}, "a.py"),
+        ({"Dockerfile": "RUN mkdir /app"}, None),
+    ],
+)
+def test_files_that_a_restart_would_lose_are_named(tmp_path, files, named):
+    losses = [each for each in drafted(tmp_path, API | files)[1].warnings if "each restart" in each]
+    assert [named in each for each in losses] == ([True] if named else [])

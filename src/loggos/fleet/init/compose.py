@@ -132,7 +132,7 @@ def _warn_of_python(draft: Draft, project: Project) -> None:
 
 def _last_wheels(lock: Path) -> tuple[int, str] | None:
     """Return the last minor version of Python for which all packages with Linux wheels have one, and the package that ends it."""
-    wheels = re.findall(r"\b(\w+)-\d[\w.!+]*-(?:cp3(\d+)|[\w.]+)-(\w+)-(?:manylinux|any)", optional_text(lock).lower())
+    wheels = re.findall(r"\b([\w.]+)-\d[\w.!+]*-(?:cp3(\d+)|[\w.]+)-(\w+)-(?:manylinux|any)", optional_text(lock).lower())
     portable = {name for name, _, interface in wheels if interface in ("abi3", "none") or name.startswith("backports")}
     minors = sorted((int(minor), name) for name, minor, _ in wheels if minor and name not in portable)
     last = {name: minor for minor, name in minors}

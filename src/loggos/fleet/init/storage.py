@@ -26,7 +26,7 @@ _REDIS_CLIENTS: Final = (
 )  # fmt: skip
 _COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
 _DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_{0,2}"
-_URL: Final = re.compile(f"{_DATABASE}(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
+_URL: Final = re.compile(f"{_DATABASE}(A?SYNC_)?(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
 _ENGINE: Final = re.compile(r"DB|(\w+_)?(DB|DATABASE|SQL)_+(ENGINE|TYPE|DRIVER|DIALECT|CLIENT)")
 _READS_DATABASE_URL: Final = r"""dj_database_url\.config\(|env\.(dj_)?db(_url)?\((?!\s*["'])|_heroku\.settings\("""
 _PARTS: Final = {
@@ -60,6 +60,9 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         name = "postgres" if "service.db" in draft.tables else "db"
         written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
         schemes = {url: _scheme(project, written.get(url) or (url in variables and variables[url].default) or "") for url in urls}
+        if any("ASYNC" in url for url in urls) and project.requires("asyncpg"):
+            plain = "postgresql" if project.requires("psycopg2", "psycopg2-binary") else "postgresql+psycopg"
+            schemes = {url: "postgresql+asyncpg" if "ASYNC" in url else plain for url in urls}
         _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
         if not _choose_engine(draft, project, variables) and sqlite and not urls:
             draft.warnings.append(f"{sqlite} can also use SQLite, whose data each restart LOSES. Check that it takes PostgreSQL.")
@@ -74,11 +77,19 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     _add_redis(draft, project, variables, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
     if "python " not in str(draft.get(f"service.{WEB}", "command")) and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
-    uploads = project.mentions(r"^MEDIA_ROOT\b|\bUPLOADS?_(FOLDER|DIR)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile")
+    _warn_of_files(draft, project, has_sqlite=bool(sqlite))
+
+
+def _warn_of_files(draft: Draft, project: Project, *, has_sqlite: bool) -> None:
+    uploads = project.mentions(r"^MEDIA_ROOT\b|UPLOADS?_(FOLDER|DIR|PATH)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile")
     if uploads and not draft.get("defaults", "bucket"):
         draft.warnings.append(
             f"{uploads} keeps uploads on the local disk, which each restart empties: use `bucket` or `volumes`."
         )
+    kept = re.search(r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* (\S*/data)(?!\S)""", project.text("Dockerfile"))
+    if kept and not uploads and not has_sqlite:
+        advice = f'Add volumes = ["data"], and keep those files in {_VOLUME}'
+        draft.warnings.append(f"The Dockerfile keeps data in {kept[1] or kept[2]}, and each restart LOSES local files. {advice}.")
 
 
 def _scheme(project: Project, example: str) -> str:
