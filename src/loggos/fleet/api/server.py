@@ -117,7 +117,8 @@ class FleetApiServer:
         arguments = decode_arguments(request, route.arguments)
         subject = getattr(arguments, "name", None) or None
         require(self._access, call, route.right, subject)
-        if self._calls >= CALLS_MAX - _CALLS_SPARED.get(route.right, 0) and name != "hello":  # which precedes a client's other calls
+        calls_max = CALLS_MAX - _CALLS_SPARED.get(route.right, 0)
+        if self._calls >= calls_max and name != "hello":  # which precedes a client's other calls
             raise OverloadedError(f"this agent already serves {self._calls} calls: try again, or use another node")
         admitted()
         self._calls += 1
