@@ -68,7 +68,8 @@ class Environment(Record, frozen=True):
     branch: str = ""  # of a preview, like the further fields
     secrets_from: str = ""  # the environment's application, which need not exist
     lifetime_ms: int = 0
-    expires_wall_ms: int = 0
+    expires_ms: int = 0  # in cluster time (safety rule 14)
+    expires_wall_ms: int = 0  # for display
 
     @property
     def label(self) -> str:

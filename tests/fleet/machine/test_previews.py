@@ -3,9 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.agent.previews import expired_previews
 from loggos.fleet.applications import Deploy, Environment, StopApplication
+from loggos.fleet.commands import Stop
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import SecretRef, VolumeSpec
 from tests.fleet.machine.test_releases import Shop
@@ -13,11 +14,21 @@ from tests.fleet.machine.world import service
 
 NAME = "shop-preview-a"
 PREVIEW = Environment("shop", "preview", "a", "shop-preview", lifetime_ms=3_600_000)
-NEVER_MS = 1 << 62
+YEAR_MS = 365 * 24 * 3_600_000
 
 
 class Previews(Shop):
     level = RELEASES_LEVEL
+    wall_error_ms = 0
+
+    def _next(self) -> tuple[Index, Stamps]:
+        index, stamps = super()._next()
+        return index, stamps._replace(wall_ms=stamps.wall_ms + self.wall_error_ms)
+
+    def exists_after(self, ms):
+        self.pass_time(ms)
+        self.run(10)
+        return NAME in self.machine.applications
 
 
 def deploy(environment=PREVIEW, copies=(), **settings):
@@ -40,22 +51,40 @@ def test_each_apply_postpones_the_expiry_even_one_that_was_decided():
     world.deploy()
     world.settle(deploy())
     first_ms = expiry_ms(world)
-    assert expired_previews(world.machine, first_ms - 1) == []
-    (late,) = expired_previews(world.machine, first_ms)
+    world.pass_time(PREVIEW.lifetime_ms)
+    (late,) = world.plan()
     assert world.settle(deploy()) == 1 and expiry_ms(world) > first_ms
-    assert late.term != world.machine.applications[NAME].term
+    assert not world.propose(late).is_done
     world.settle(StopApplication(NAME))
-    (command,) = expired_previews(world.machine, NEVER_MS)
-    world.settle(command)
+    assert world.exists_after(PREVIEW.lifetime_ms // 2) and not world.exists_after(PREVIEW.lifetime_ms // 2)
     assert list(world.machine.applications.keys()) == ["shop"] and NAME in world.machine.destructions
 
 
-@pytest.mark.parametrize("environment", [None, Environment("shop", "preview-a", lifetime_ms=1, expires_wall_ms=1)])
+@pytest.mark.parametrize(("at_apply_ms", "later_ms"), [(-YEAR_MS, 0), (0, YEAR_MS), (YEAR_MS, 0)])
+def test_a_wrong_wall_clock_does_not_change_a_preview_s_lifetime(at_apply_ms, later_ms):
+    world = Previews()
+    world.wall_error_ms = at_apply_ms
+    world.settle(deploy())
+    world.wall_error_ms = later_ms
+    assert world.exists_after(PREVIEW.lifetime_ms // 2) and not world.exists_after(PREVIEW.lifetime_ms // 2)
+
+
+def test_an_expiry_that_would_be_rejected_waits_without_proposing_anything():
+    world = Previews()
+    key = f"{NAME}.KEY"
+    world.settle(deploy(copies=((key, b"one"),)))
+    world.apply(service("edge", secrets=(SecretRef(key),)))
+    assert world.exists_after(YEAR_MS)
+    world.do(Stop("edge", is_removed=True))
+    assert not world.exists_after(0)
+
+
+@pytest.mark.parametrize("environment", [None, Environment("shop", "preview-a", lifetime_ms=1, expires_ms=1)])
 def test_an_application_or_its_data_never_becomes_a_preview(environment):
     world = Previews()
     world.settle(deploy(environment, volumes=(VolumeSpec("data"),)))
     assert "is an application that is no preview" in refusal(world, deploy())
-    assert expired_previews(world.machine, NEVER_MS) == []
+    assert world.exists_after(YEAR_MS)
     world.settle(StopApplication(NAME, is_removed=True))
     assert "there is data of an earlier" in refusal(world, deploy())
 

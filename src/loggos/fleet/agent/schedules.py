@@ -17,7 +17,6 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
-from loggos.fleet.agent.previews import expired_previews
 from loggos.fleet.bounds import LIST_ITEMS_MAX, MISSED_RUNS_MAX
 from loggos.fleet.commands import StartRun
 
@@ -127,7 +126,7 @@ class Timetable:
 
 
 class Schedules:
-    """Starts the runs that are due and destroys the previews that have expired, while this agent is the scheduler."""
+    """Starts the runs that are due, while this agent is the scheduler."""
 
     def __init__(self, context: Agent) -> None:
         self._context = context
@@ -138,8 +137,7 @@ class Schedules:
         context = self._context
         while True:
             now_ms = context.env.clock.wall_ms()
-            runs, due_ms = self._timetable.plan(now_ms) if context.is_scheduler else ([], None)
-            commands = [*runs, *(expired_previews(context.machine, now_ms) if context.is_scheduler else ())]
+            commands, due_ms = self._timetable.plan(now_ms) if context.is_scheduler else ([], None)
             if not commands:
                 await context.changed(IDLE_S if due_ms is None else min(IDLE_S, (due_ms - now_ms) / 1000))
                 continue

@@ -14,6 +14,7 @@ from loggos.base.state_machine import Command
 from loggos.fleet.applications import scope_of
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
 from loggos.fleet.controller.commands import CreateTasks, Doubt, EndDrain, Halt, Prune
+from loggos.fleet.controller.previews import plan_expiries
 from loggos.fleet.controller.rebalancing import plan_move
 from loggos.fleet.controller.releases import plan_application
 from loggos.fleet.controller.runs import RunPlanner, latest_attempts
@@ -48,7 +49,7 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         applications.update(row.name for row in self.machine.applications if row.pending)  # it may await another's service
         # These come first, so that no replica is created for a revision that its release is about to leave.
         commands = self.plan_applications(applications)
-        wakes_ms = []
+        expiries, wakes_ms = plan_expiries(self.machine, now_ms)
         may_rebalance = bool(changed[self.machine.tables.index(self.machine.nodes)])
         for name in sorted(concerned):
             if (workload := self.machine.workloads.get(name)) is not None:
@@ -64,7 +65,7 @@ class FleetPlanner(ServicePlanner, RunPlanner):
         created = sum(len(command.tasks) for command in commands if isinstance(command, CreateTasks))
         if self.machine.open_task_count() + created > OPEN_TASKS_MAX:
             wakes_ms.append(now_ms + RECHECK_MS)  # a rejected command changes no row, so nothing else would repeat it
-        commands += self.remove_oldest_temporary()
+        commands += [*expiries, *self.remove_oldest_temporary()]
         return commands, min(wakes_ms, default=None)
 
     def plan_applications(self, names: Collection[str]) -> list[Command]:

@@ -38,7 +38,8 @@ class EnvironmentHandlers(DestructionHandlers):
         number = super()._deploy(replace(command, copies=()), index, stamps)
         self._trim_secrets([secret for secret, _ in command.copies])
         if environment is not None and environment.branch:
-            environment = replace(environment, expires_wall_ms=stamps.wall_ms + environment.lifetime_ms)
+            left_ms = environment.lifetime_ms
+            environment = replace(environment, expires_ms=stamps.cluster_ms + left_ms, expires_wall_ms=stamps.wall_ms + left_ms)
         if name and self.applications[name].environment != environment:
             # This raises the term, so an expiry that was decided before is rejected.
             self.applications.put(replace(self.applications[name], term=int(index), environment=environment))
