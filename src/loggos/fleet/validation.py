@@ -24,7 +24,7 @@ from loggos.fleet.buckets import bucket_problem, bucket_url_problem
 from loggos.fleet.constraints import constraint_problem
 from loggos.fleet.objectives.goal import objective_problem
 from loggos.fleet.uses import PORT_NAME, PORT_NAME_RULE, split_check
-from loggos.fleet.workloads import DEFAULT_QUEUE, READY_TCP, Kind, QueueSpec, Signal, VolumeSpec, WorkloadSpec
+from loggos.fleet.workloads import DEFAULT_QUEUE, READY_TCP, Kind, LogRetention, QueueSpec, Signal, VolumeSpec, WorkloadSpec
 
 NAME_RULE: Final = f"use at most {NAME_CHARS_MAX} letters, digits, '-', '_' and '.', starting with a letter or digit"
 _NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_.-]{{0,{NAME_CHARS_MAX - 1}}}")
@@ -110,7 +110,8 @@ def _number_problems(spec: WorkloadSpec) -> Iterator[str]:
         (spec.resources, ("gpus",), 0, GPUS_MAX),
         (spec.timing, ("start_ms", "drain_ms", "stop_ms", "replace_ms", "run_ms"), 0, AMOUNT_MAX),
         (spec.timing, ("lease_ms",), LEASE_MS_MIN if spec.is_exclusive else 0, AMOUNT_MAX),
-        (spec, ("count", "retries"), 0, COUNT_MAX),
+        (spec, ("count", "retries", "surge"), 0, COUNT_MAX),
+        (spec.logs or LogRetention(), ("keep_ms", "size_mib"), 0, AMOUNT_MAX),
         (spec, ("port", "image_port"), 0, 65_535),
         (spec, ("body_bytes_max", "silence_ms"), 0, 1 << 40),
         (spec, ("priority",), -AMOUNT_MAX, AMOUNT_MAX),

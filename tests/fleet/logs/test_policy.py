@@ -1,13 +1,23 @@
 """Which of a release's workloads decide for how long its logs are kept."""
 
+import pytest
+from msgspec.structs import replace
+
 from loggos.fleet.applications import Deploy
 from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
 from loggos.fleet.removal.losses import losses
+from loggos.fleet.validation import spec_problem
 from loggos.fleet.workloads import LogRetention
 from tests.fleet.machine.world import batch
 from tests.fleet.removal.test_rules import WEB, shop
 
 
+@pytest.mark.parametrize("fields", [{"logs": LogRetention(keep_ms=-5)}, {"logs": LogRetention(size_mib=1 << 62)}, {"surge": -1}])
+def test_the_cluster_rejects_a_number_that_no_fleet_file_can_have(fields):
+    assert "must be between" in spec_problem(replace(WEB, **fields))
+
+
+@pytest.mark.slow
 def test_a_temporary_task_that_a_deployer_may_add_shortens_no_retention():
     world = shop(WEB)
     brief = batch("shop.a", application="shop", is_temporary=True, logs=LogRetention(keep_ms=3_600_000))
