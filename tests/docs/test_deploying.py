@@ -85,7 +85,8 @@ def deploy_by_hand(reader):
     assert {name for name in staging if production[name] == staging[name]} == {"build", "LOGGOS_COMMIT"}
     assert production["rows"] == ["shop.example.org"] and "shop.newsletter" in reader.run("loggos fleet ls")
 
-    assert re.search(r"shop-preview-pr-123 .* preview of shop +in (3 ?d|2 ?d|7[12] ?h).* pr-123.preview.example.org", reader.follow())
+    listed = reader.follow()
+    assert re.search(r"shop-preview-pr-123 .* preview of shop +in (3 ?d|2 ?d|7[12] ?h).* pr-123.preview.example.org", listed)
     preview = reader.visit("pr-123.preview.example.org")
     assert preview["rows"] == ["pr-123.preview.example.org"]
     assert preview["SECRET_KEY"] not in (None, staging["SECRET_KEY"], production["SECRET_KEY"])

@@ -121,8 +121,11 @@ def test_an_application_is_scaled_closed_stopped_and_started(loggos, fleet, tmp_
     assert states()["inn.worker"] == 2
     assert "this overrides that" in apply(replicas="replicas = 1").text
     assert states()["inn.worker"] == 1
+    close_behind_an_older_proxy(loggos, fleet)
 
-    # A server that knows no maintenance mode stands for a proxy from before an upgrade.
+
+def close_behind_an_older_proxy(loggos, fleet):
+    """A server that knows no maintenance mode stands for a proxy from before an upgrade."""
     loggos("fleet", "stop", "proxy")
     fleet.apply(replace(default_proxy(), command=("sh", "-c", f"exec {sys.executable} -m http.server $PORT --bind $LOGGOS_HOST")))
     fleet.ready("proxy", 3)

@@ -142,7 +142,7 @@ def test_a_build_gets_the_machines_programs_and_registries(tmp_path):
     assert program_folders(["/a", "/b"], {"PATH": str(tmp_path / "nvm")}) == ["/a", "/usr/local/go/bin", "/b", f"{tmp_path}/nvm"]
 
 
-def test_a_server_that_renders_pages_is_told_where_the_api_is(tmp_path):
+def test_a_server_that_renders_pages_gets_the_address_of_the_api(tmp_path):
     frontend = {"package.json": package("next", build="next build"), "a.ts": "fetch(process.env.API_URL)"}
     frontend[".env.example"] = "API_URL=http://localhost:8000/v1"
     file, _ = drafted(tmp_path, within("server", API) | within("client", frontend))

@@ -119,9 +119,9 @@ def with_settings(command: Deploy, keeps: tuple[str, ...] | None, pages: Pages |
 def with_warnings(submission: Submission) -> Submission:
     """Return the result for a client that knows no choices, and so overrides them all. It prints only the warnings."""
     overrides = [(each.name, choice) for each in submission.workloads for choice in each.overridden]
-    told = [f"this overrides the {'stop' if each.is_stop else 'count'} that was chosen for {name}" for name, each in overrides]
-    told += [f"{submission.application} is in maintenance mode"] * submission.is_in_maintenance
-    return replace(submission, warnings=(*submission.warnings, *told))
+    notes = [f"this overrides the {'stop' if each.is_stop else 'count'} that was chosen for {name}" for name, each in overrides]
+    notes += [f"{submission.application} is in maintenance mode"] * submission.is_in_maintenance
+    return replace(submission, warnings=(*submission.warnings, *notes))
 
 
 def with_choices(tables: FleetTables, applied: Applied, spec: WorkloadSpec, command: Deploy) -> Applied:
