@@ -42,7 +42,8 @@ if TYPE_CHECKING:
     from loggos.operations.workloads.code_store import CodeStore
 
 CALL_BYTES_MAX: Final = 256 << 10
-CALL_S: Final = 10.0  # for a caller to send its line
+CALLS_MAX: Final = 64  # that are served at a time, so that callers cannot use up the agent's descriptors
+CALL_S: Final = 3.0  # for a caller to send its line
 WAIT_S: Final = 5.0  # for a change of the tables, before the caller asks again
 SECRET_BYTES: Final = 32
 _PAST: Final = "the task is no longer being prepared"
@@ -107,17 +108,21 @@ class ArtifactExchange:
     # --- the socket -------------------------------------------------------------------------------------------------------------
 
     async def _accept(self) -> None:
+        room = asyncio.Semaphore(CALLS_MAX)
         with self._listener:
             while not await self._agent.catch_up():  # A mirror that is behind would not know the callers.
                 pass
             while True:
+                await room.acquire()
                 try:
                     connection, _ = await self._agent.env.loop.sock_accept(self._listener)
                 except OSError as error:
                     logger.warning("a task's request for its artifact was not accepted: %s", error)
+                    room.release()
                     await asyncio.sleep(WAIT_S)
                 else:
-                    self._agent.env.spawner.spawn(self._serve(connection), "artifact call")
+                    serving = self._agent.env.spawner.spawn(self._serve(connection), "artifact call")
+                    serving.add_done_callback(lambda _: room.release())
 
     async def _serve(self, connection: socket.socket) -> None:
         with ExitStack() as stack, suppress(OSError, ValueError, msgspec.MsgspecError):  # The caller repeats its call.
@@ -180,7 +185,7 @@ class ArtifactExchange:
             try:
                 return await self._lend(row.sha256, call.damaged) if call.wants_file else {"sha256": row.sha256}
             except MissingArchiveError as error:
-                if call.kind == ENVIRONMENT and not lost:
+                if call.kind == ENVIRONMENT and not lost and task.id in machine.tasks:
                     return await self._find(task, call, row.sha256)
                 raise InputError(f"the stored {call.kind} {error.path} is missing: apply with --rebuild") from None
         maker = machine.tasks.get(row.task)
