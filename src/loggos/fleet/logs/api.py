@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.api.calls import FleetRight, Routes, allows
+from loggos.fleet.api.calls import FleetRight, Routes, allows, require
 from loggos.fleet.api.workload_rows import find_rows, name_hint
 from loggos.fleet.applications import prefix_of, scope_of
 from loggos.fleet.logs.entries import Filter, LogArchive, Mode, Page, Position, Query
@@ -65,8 +65,15 @@ class LogSearchApi:
         application = scope_of(arguments.name)
         if not application or arguments.name != prefix_of(application):
             raise ApiError(f"{arguments.name[:80]!r} is not the prefix of an application: write it as in 'shop.'")
+        self._require_on_all(call, FleetRight.SUBMIT, application)
         self._agent.access.record_administration(call.principal, "fleet erase logs", call.client, application=application)
         return {"failed": await self._logs.erase(application)}
+
+    def _require_on_all(self, call: Call, right: FleetRight, application: str) -> None:
+        """A grant on the prefix does not override one that denies a name under it, even that of a removed workload."""
+        denied = [each.name for each in call.principal.grants if each.is_deny and scope_of(each.name) == application]
+        for name in (*self._agent.machine.workloads_by_scope.of(application), *denied):
+            require(self._agent.access, call, right, name)
 
     def _query(self, call: Call, arguments: SearchLogs) -> Query:
         machine = self._agent.machine
@@ -82,6 +89,8 @@ class LogSearchApi:
             find_rows(machine, call, name)
             query = Query()
         workload = "" if name == f"{query.application}." else name
+        if not workload:
+            self._require_on_all(call, FleetRight.LOGS, query.application)
         paging = {
             "is_backward": arguments.is_backward and arguments.mode in ("search", "begin"),
             "entries_max": arguments.entries_max,
