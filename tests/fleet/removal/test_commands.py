@@ -189,9 +189,12 @@ def test_only_an_application_s_own_bucket_and_certificate_go(secured):
     for spec in own:
         secured.ready(spec.name)
     secured.apply(web("wiki2.a", bucket="both"), web("wiki2.e", count=0, routes=("wiki2.example.org",)))
-    secured.apply(web("gone.a", bucket="was"))
+    secured.apply(web("gone.a", bucket="was"), web("gone.b", bucket="moved"))
+    secured.ready("gone.b")
     secured.ready("gone.a")
     secured.cli("fleet", "stop", "gone", "--remove")
+    secured.cli("fs", "mv", "/moved", "/saved")
+    assert "bucket" not in [each["kind"] for each in secured.call("app.inventory", name="gone.", is_destroyed=True)["goes"]]
     for host in "wiki.example.org", "wiki2.example.org":
         admin.call("settings/put", kind="certificate", name=host, value={})
     kinds = lambda: [each["kind"] for each in secured.call("app.inventory", name="wiki.", is_destroyed=True)["goes"]]

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from loggos.base.errors import LoggosError, NotReadyError
+from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.account_sweeper import kept_accounts
 from loggos.fleet.api.calls import commit
 from loggos.fleet.applications import scope_of
@@ -141,7 +142,7 @@ class Destroyer:
                 await self._delete_shared(row)
             elif node == agent.config.id and row.name not in agent.machine.applications:
                 await _await_absence(self._is_on_node, row.name, "its logs or caches are")
-        except (LoggosError, OSError) as error:
+        except (LoggosError, CommandRejectedError, OSError) as error:
             failure = clipped(f"node {agent.config.id}: {error}")
             if failure == row.failure:
                 return False

@@ -2,6 +2,7 @@
 
 A bucket belongs to an application only if Loggos created it for that application, and no other workload has ever started with it.
 An extended attribute records that, so it outlasts the application's rows and is part of backups. Only the nodes can set it.
+It also names the bucket, because it travels with a directory that a user moves or restores to another path.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.applications import prefix_of
-from loggos.fleet.buckets import bucket_problem
+from loggos.fleet.buckets import bucket_problem, is_preview_bucket
 from loggos.fleet.managed.registry import DATABASES
 from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
 from loggos.fleet.removal.views import Item
@@ -31,11 +32,14 @@ def provide_bucket(store: StoredArchives, bucket: str, application: str) -> None
     is_absent = not store.has_bucket(bucket)
     store.ensure_bucket(bucket)
     mark = {"xattr.name": CREATOR}
+    own = _encoded(f"{application} {bucket}")
+    # A later preview of this name expires without a user, and must not take the bucket of an ordinary application with it.
+    may_own = bool(application) and ("-preview-" not in application or is_preview_bucket(application, bucket))
     with suppress(PermissionError):  # a node without TLS may not be believed; it has then created no bucket either
-        if is_absent and application:
+        if is_absent and may_own:
             with suppress(OSError):  # another task was first. A bucket without the record is only kept
-                store.files.set("SETXATTR", f"/{bucket}", flag="CREATE", **mark, **{"xattr.value": _encoded(application)})
-        if _creator(store.files, f"/{bucket}") not in (None, _encoded(application), _encoded("*")):
+                store.files.set("SETXATTR", f"/{bucket}", flag="CREATE", **mark, **{"xattr.value": own})
+        if _creator(store.files, f"/{bucket}") not in (None, own, _encoded("*")):
             store.files.set("SETXATTR", f"/{bucket}", flag="REPLACE", **mark, **{"xattr.value": _encoded("*")})
 
 
@@ -56,7 +60,7 @@ def stored_items(files: WebHdfs, application: str, databases: Collection[str]) -
             yield Item("archive", path, size_of(files, path))
         elif status["type"] == "DIRECTORY" and not bucket_problem(name):
             with suppress(FileNotFoundError):
-                if _creator(files, path) == _encoded(application):
+                if _creator(files, path) == _encoded(f"{application} {name}"):
                     yield Item("bucket", path, size_of(files, path))
     for path, status in files.listing(COPIES_FOLDER) if files.look(COPIES_FOLDER) else ():
         if path.startswith(f"{COPIES_FOLDER}/{prefix_of(application)}"):
