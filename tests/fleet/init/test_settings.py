@@ -216,3 +216,10 @@ def test_a_synchronous_and_an_asynchronous_url_get_their_own_drivers(tmp_path):
 def test_files_that_a_restart_would_lose_are_named(tmp_path, files, named):
     losses = [each for each in drafted(tmp_path, API | files)[1].warnings if "each restart" in each]
     assert [named in each for each in losses] == ([True] if named else [])
+
+
+@pytest.mark.parametrize(("scripts", "is_collected"), [({}, False), ({"build": "gulp"}, True)])
+def test_committed_static_files_stay_if_their_sources_are_not_built(tmp_path, scripts, is_collected):
+    package = json.dumps({"scripts": scripts, "devDependencies": {"gulp": "*"}})
+    file, _ = drafted(tmp_path, DJANGO | {"s/staticfiles.json": "{}", "package.json": package})
+    assert ("collectstatic" in file["application"].get("build", "")) == is_collected

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from loggos.fleet.code.requirements import application_source
+from loggos.fleet.init import node
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.ports import SERVES, listening
 from loggos.fleet.init.project import Project, module_name
@@ -240,6 +241,12 @@ def _alembic(draft: Draft, project: Project, file: str) -> str:
     return f'python -c "{code}"'
 
 
+def _has_unbuilt_sources(project: Project) -> bool:
+    """Return whether a bundler makes static files that the build does not, so that collecting would drop them."""
+    package = Project(project.folder, "node")
+    return package.requires(*node.BUNDLERS) and not node.build_script(package)
+
+
 def add_static_files(draft: Draft, project: Project) -> None:
     """Collect Django's static files in the build, as Heroku's buildpack does, and give django-storages a bucket."""
     if project.mentions(r"storages\.backends\.s3"):
@@ -252,6 +259,8 @@ def add_static_files(draft: Draft, project: Project) -> None:
     if path := project.mentions(r"""^STATIC_ROOT *= *["']/"""):
         advice = f"Put it below BASE_DIR, and add `{manage_command(project)} collectstatic --noinput` to `build`"
         draft.warnings.append(f"STATIC_ROOT in {path} is outside the project, where a build's files are not kept. {advice}.")
+    elif (manifests := project.named(r"staticfiles\.json")) and _has_unbuilt_sources(project):
+        draft.guesses.append(f"{manifests[0]} is part of the project, so its static files are served as they were collected.")
     elif any(project.search(r"\bSTATIC_ROOT\b|_heroku\.settings\(")):
         draft.append_command("build", f"{manage_command(project)} collectstatic --noinput")
         draft.guesses.append("The build collects Django's static files.")
