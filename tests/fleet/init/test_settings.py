@@ -223,3 +223,17 @@ def test_committed_static_files_stay_if_their_sources_are_not_built(tmp_path, sc
     package = json.dumps({"scripts": scripts, "devDependencies": {"gulp": "*"}})
     file, _ = drafted(tmp_path, DJANGO | {"s/staticfiles.json": "{}", "package.json": package})
     assert ("collectstatic" in file["application"].get("build", "")) == is_collected
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_missing"),
+    [
+        ('[dependency-groups]\ndev = [\n"a[b]",\n"uvicorn[standard]",\n]', True),
+        ('[tool.poetry.group.dev.dependencies]\nuvicorn = "*"', True),
+        ('[dependency-groups]\ndev = ["a"]\nprod = ["uvicorn"]', False),
+        ('[tool.poetry.dev-dependencies]\na = "*"\n[tool.poetry.dependencies]\nuvicorn = "*"', False),
+    ],
+)
+def test_a_server_that_only_developers_install_is_missing(tmp_path, lines, is_missing):
+    _, draft = drafted(tmp_path, {"main.py": API["main.py"], "pyproject.toml": f'[project]\ndependencies = ["fastapi"]\n{lines}'})
+    assert ("name no web server" in str(draft.warnings)) == is_missing

@@ -23,6 +23,10 @@ _NOT_DEPLOYED: Final = re.compile(
     r"|(^|/)(test_\w*|tests|conftest)\.py|_test\.go|\.(test|spec|min|d)\.\w+$|(playwright|cypress|jest)\.config"
 )
 _BROWSER_CODE: Final = re.compile(r"(^|/)(public|static|dist|build)/")
+_NOT_INSTALLED: Final = re.compile(  # the arrays and tables of TOML with requirements for development
+    r"""(?m)^(dev|tests?)(-dependencies)? *= *\[("[^"\n]*"|'[^'\n]*'|[^\]"'])*+\]"""
+    r"|^\[([\w.]*\.)?(dev|tests?)[.-](dependencies|packages)\].*(\n(?!\[).*)*"
+)
 _REQUIREMENT_FILES: Final = (
     "requirements.txt",
     "requirements-prod.txt",
@@ -112,7 +116,9 @@ class Project:
 
     @cached_property
     def _requirements(self) -> str:
-        return self.text("go.mod") if self.language == "go" else self.texts(*_REQUIREMENT_FILES).replace("_", "-")
+        if self.language == "go":
+            return self.text("go.mod")
+        return "\n".join(_NOT_INSTALLED.sub("", self.texts(pattern)) for pattern in _REQUIREMENT_FILES).replace("_", "-")
 
     def requires(self, *packages: str) -> bool:
         """Return whether a list of requirements names one of the packages."""
