@@ -224,14 +224,15 @@ def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) ->
     draft.remark(table, f"After `loggos fleet scale {draft.name}.{WEB} 2`, the site outlasts the loss of a node.")
     draft.put(table, "ready", "tcp", 'a path, such as "/health", also finds a release that cannot respond')
     draft.put(table, "stop_timeout", "30s")
-    if re.search(";|&&", command):
+    scripts = project.texts(*re.findall(r"\b\w[\w/-]*\.sh\b", command))
+    if scripts or re.search(";|&&", command):
         draft.put(table, "start_timeout", "5m", "the command has steps before the server starts")
     draft.guesses.append(f"{WEB} gets the requests for {draft.host}.")
     names_loopback = re.search(r"localhost|127\.0\.0\.1", command)
     is_passed = re.search(r"\$\{?PORT\b", command) or project.mentions(r"\bPORT\b")
     if project.has("Procfile") and not is_bound and (names_loopback or not is_passed):
         draft.warnings.append(f"Check that {WEB} listens on $PORT, at $LOGGOS_HOST or 0.0.0.0. If its port is fixed, set `port`.")
-    if re.search(r" migrate\b| db upgrade\b|\balembic upgrade\b", command):
+    if re.search(r" migrate\b| db upgrade\b|\balembic upgrade\b", f"{command}\n{scripts}"):
         draft.warnings.append(f"Each replica of {WEB} runs the migrations. Move them to `release` before you add replicas.")
     if project.language == "python":
         _add_workers(draft, project, command)
