@@ -151,6 +151,7 @@ def test_a_pinned_build_outlasts_its_source_and_a_removed_application_leaves_not
     assert not len(world.machine.artifacts)
     task = world.deploy(name="live", code=code)[0]
     assert ONE in needed_archives(world.machine) and world.claim(task, TWO).sha256 == ONE
+    assert [row.task for row in world.machine.artifacts] == [0]  # by which the commands know a promoted build
 
 
 def test_applying_again_does_not_undo_a_rebuild(world):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -119,14 +118,15 @@ def release_file(
         _check_ports(api, specs)
     routes = [route for spec in specs for route in spec.proxied]
     if routes and not (options.detach or is_dry_run or options.as_json or submission.is_in_maintenance):
-        _show_routes(api, routes)
+        show_routes(api, routes)
     if not options.as_json:
         show_certificates(api, specs, is_dry_run=is_dry_run)
 
 
 def _show_environment(name: str, environment: Environment) -> None:
-    expiry = f" It is deleted with its data {text.duration(environment.lifetime_ms)} after its last apply."
-    print(text.wrapped(f"{name} is the {environment.label}.{expiry if environment.branch else ''}"))
+    print(text.wrapped(f"{name} is the {environment.label}."))
+    if environment.branch:
+        print(f"It is deleted with its data {text.duration(environment.lifetime_ms)} after its last apply.")
 
 
 def try_file(
@@ -162,11 +162,15 @@ def _check_ports(api: FleetClient, specs: Sequence[WorkloadSpec]) -> None:
                     raise CommandError(Situation.NEGATIVE_RESULT, f"{spec.name} is deployed. {finding.what} {finding.advice}")
 
 
-def _show_routes(api: FleetClient, routes: Sequence[str]) -> None:
-    with suppress(AdminError):  # The user may not be allowed to see the proxy.
+def show_routes(api: FleetClient, routes: Sequence[str]) -> None:
+    """Print where the routes are served. A user who may not view the proxy still needs them, such as a preview's host."""
+    try:
         proxy = msgspec.convert(api.call("fleet.show", name=PROXY), Details)
-        if addresses := sorted(task.address for task in proxy.tasks if task.state == "ready"):
-            print("", text.wrapped(f"The proxy serves {', '.join(routes)} at {', '.join(addresses)}."), sep="\n")
+    except AdminError as error:
+        print("", text.wrapped(f"Whether the proxy serves {', '.join(routes)} is unknown: {error}"), sep="\n")
+        return
+    if addresses := sorted(task.address for task in proxy.tasks if task.state == "ready"):
+        print("", text.wrapped(f"The proxy serves {', '.join(routes)} at {', '.join(addresses)}."), sep="\n")
 
 
 def _without_uploads(file: FleetFile) -> list[WorkloadSpec]:

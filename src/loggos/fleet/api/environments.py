@@ -116,7 +116,7 @@ class Variation:
                 yield f"{model} has the secret {_own_name(name)}, and {self._name} does not: {self._setter(name)}"
         if self._source is not None and (names := self._differing_variables(self._source, command.specs)):
             what = f"the build of {model} got {', '.join(names)} with other values than {self._name} has"
-            yield f"{what}: if it wrote them into its files, name the ones that it needs in build_variables, or apply instead"
+            yield f"{what}: if it wrote them into its files, use apply instead; if not, list what it needs in build_variables"
 
     def _setter(self, secret: str) -> str:
         environment = self.arguments.environment
