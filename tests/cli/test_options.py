@@ -29,7 +29,8 @@ OTHER_TYPES = {
     "sql --since": "a timestamp, or an interval of SQL",
     **dict.fromkeys(["plan make --every", "plan forecast --every"], "a length with a resampling rule"),
     **dict.fromkeys([f"bench {name} --size" for name in ("coordination", "failover", "recovery")], "a number of znodes"),
-    "fleet init --host": "the name of a site",
+    "fleet logs --since": "a time, or a duration before the present",
+    **dict.fromkeys(["fleet init --host", "fleet apply --host"], "the name of a site"),
 }
 
 

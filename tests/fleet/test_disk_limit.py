@@ -24,6 +24,7 @@ def test_without_a_limit_the_stored_form_is_that_of_level_5():
 @pytest.mark.parametrize(("level", "refused"), [(5, ["disk"]), (6, [])])
 def test_a_limit_needs_level_6(level, refused):
     context = SimpleNamespace(machine=world.World().machine, access=World().access, log=SimpleNamespace(level=level))
+    context.answer = lambda *_: None
     _, _, apply = WorkloadApi(context).routes["fleet.apply"]
     spec = msgspec.structs.replace(world.service(), resources=Resources(100, 10, 1, disk_mib=8))
     answer = asyncio.run(apply(Call(Principal("root", is_unrestricted=True), CLIENT), Submit((spec,), is_dry_run=True)))

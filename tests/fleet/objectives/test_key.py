@@ -81,6 +81,7 @@ def test_the_state_machine_checks_an_objective_too(fields):
 )
 def test_an_objective_needs_level_7(level, key, value):
     context = SimpleNamespace(machine=world.World().machine, access=World().access, log=SimpleNamespace(level=level))
+    context.answer = lambda *_: None
     _, _, apply = WorkloadApi(context).routes["fleet.apply"]
     submit = Submit((replace(ROUTED, **{key: value}),), is_dry_run=True)
     refusals = asyncio.run(apply(Call(Principal("root", is_unrestricted=True), CLIENT), submit)).refusals

@@ -352,7 +352,7 @@ def stop(
             _fail_with_causes(api, status, f"{status.name} is still stopping after --timeout", options.as_json)
 
 
-def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool, asks: bool) -> dict[str, list[str]]:
+def _request_stop(api: FleetClient, names: Sequence[str], *, is_removed: bool, asks: bool = False) -> dict[str, list[str]]:
     """Ask the cluster to stop applications and workloads, and return the workloads that each name stands for."""
     applications = {name: find_application(api, name, awaits_leader=True) for name in names}
     for name, application in applications.items():

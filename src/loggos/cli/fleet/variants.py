@@ -11,6 +11,7 @@ from typer import Option
 from loggos.base.errors import InputError
 from loggos.cli.fleet import text
 from loggos.cli.fleet.run import parsed
+from loggos.cli.options import Duration
 
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile
@@ -18,27 +19,26 @@ if TYPE_CHECKING:
 EnvOption = Annotated[str | None, Option("--env", metavar="NAME", help="Use this environment of the fleet file")]
 PreviewOption = Annotated[str | None, Option("--preview", metavar="BRANCH", help="Deploy a branch's preview, which expires")]
 HostOption = Annotated[str | None, Option("--host", metavar="NAME", help="The preview's host [default: below the environment's]")]
-ExpiresOption = Annotated[str | None, Option("--expires", metavar="DURATION", help="How long the preview stays [default: 7d]")]
+_LIFETIME = Duration("ms", bare=None, low="1s")
+ExpiresOption = Annotated[int | None, _LIFETIME.option("--expires", help="How long the preview stays [default: 7d]")]
 
 
 def read_chosen(
-    path: Path, env: str | None, preview: str | None = None, host: str | None = None, expires: str | None = None
+    path: Path, env: str | None, preview: str | None = None, host: str | None = None, expires_ms: int | None = None
 ) -> FleetFile:
     """Return what these options choose of a fleet file. Raises InputError."""
     from loggos.balance.policies import POLICIES
     from loggos.fleet.fleet_file.overrides import Choice, parse_host
     from loggos.fleet.fleet_file.reader import read_fleet_file
-    from loggos.fleet.fleet_file.values import parse_positive_duration
 
     for option, value in ("--env", env), ("--preview", preview):
         if value is not None and not value.strip():  # as from a variable that is not set, which must not deploy production
             raise InputError(f"{option} is empty: give it a value, or leave it out")
-    for option, value in ("--host", host), ("--expires", expires):
-        if value is not None and not preview:
+    for option, given in ("--host", host), ("--expires", expires_ms):
+        if given is not None and not preview:
             raise InputError(f"{option} is for a preview: add --preview BRANCH, or leave it out")
     host = "" if host is None else parsed("--host", parse_host, host)
-    lifetime_ms = 0 if expires is None else parsed("--expires", parse_positive_duration, expires)
-    return read_fleet_file(path, POLICIES, Choice(env or "", preview or "", host, lifetime_ms) if env or preview else None)
+    return read_fleet_file(path, POLICIES, Choice(env or "", preview or "", host, expires_ms or 0) if env or preview else None)
 
 
 def without_shared_tables(file: FleetFile, as_json: bool) -> FleetFile:
