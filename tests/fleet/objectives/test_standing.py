@@ -48,7 +48,7 @@ def problems(found, former=(), missing=None):
 def recorded(tmp_path):
     """Records each node's additions of traffic, one for each sample, and returns the standing after them."""
 
-    def recorded(goal, *of_nodes):
+    def recorded(goal, *of_nodes, created_s=0):
         requests = RecordedRequests()
         now_s = BEGAN_S + 10 * len(of_nodes[0]) + 1
         for node, additions in enumerate(of_nodes, 1):
@@ -60,9 +60,8 @@ def recorded(tmp_path):
             for selection in selections(["web"], now_s, 10):
                 requests.add(node, selection.step_s, store.read(selection))
             store.close()
-        return standing_of(
-            "web", goal, requests.evidence("web", {}, [(BEGAN_S, "revision 1"), (BEGAN_S + 480, "revision 2")]), now_s
-        )
+        times = [(BEGAN_S, "revision 1"), (BEGAN_S + 480, "revision 2")]
+        return standing_of("web", goal, requests.evidence("web", {}, times, created_s), now_s)
 
     return recorded
 
@@ -77,6 +76,11 @@ def test_a_problem_names_its_start_the_release_and_the_statuses(recorded):
         ". The objective is 99% of requests served (the default)"
     )
     assert (problem.key, problem.is_critical, found.last_hour.requests) == ("objective_missed:web", True, 858)
+
+
+def test_an_application_is_not_judged_by_a_destroyed_one_of_its_name(recorded):
+    found = recorded(DEFAULT, [Traffic(10, 10, statuses={503: 10})] * 70 + [Traffic(10)] * 8, created_s=BEGAN_S + 700)
+    assert (found.last_hour.requests, found.last_hour.errors, list(problems(found))) == (80, 0, [])
 
 
 def test_requests_that_hang_miss_the_objective_before_they_end(recorded):

@@ -85,11 +85,15 @@ class RecordedRequests:
                 if count := round(row.total):
                     self._sums[name][step.time_s, step.time_s + step_s][metric] += count
 
-    def evidence(self, name: str, probes: dict[int, Probed], release_times: Sequence[tuple[int, str]] = ()) -> Evidence:
-        """Return all that is known about a service."""
+    def evidence(
+        self, name: str, probes: dict[int, Probed], release_times: Sequence[tuple[int, str]] = (), created_s: int = 0
+    ) -> Evidence:
+        """Return all that is known about a service. Steps that end by `created_s` are those of a removed one of its name."""
         steps: list[Step] = []
         earlier: list[Step] = []
         for (start_s, end_s), sums in sorted(self._sums[name].items()):
+            if end_s <= created_s:
+                continue
             statuses = {status: sums[metric] for metric, status in STATUS_METRICS.items() if metric in sums}
             requests, unanswered = sums["requests"] + sums["hanging"], sums["abandoned"] + sums["hanging"]
             counts = Counts(requests, sums["errors"], sums["slow"], unanswered, statuses)
@@ -128,7 +132,9 @@ async def read_standings(context: Agent, names: Sequence[str]) -> Standings:
     standings = []
     for spec in specs:
         probes = {node: verdicts[spec.name] for node, (_, verdicts) in replies.items() if spec.name in verdicts}
-        evidence = recorded.evidence(spec.name, probes, _release_times(context.machine, spec))
+        application = context.machine.applications.get(spec.application)
+        created_s = application.created_wall_ms // 1000 if application else 0
+        evidence = recorded.evidence(spec.name, probes, _release_times(context.machine, spec), created_s)
         lacks_probe = spec.name not in probed and not all(split_route(route).port for route in spec.routes)
         evidence = evidence._replace(missing=tuple(missing), lacks_probe=lacks_probe)
         evidence = evidence._replace(is_in_maintenance=is_in_maintenance(context.machine, spec))
