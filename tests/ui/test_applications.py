@@ -78,7 +78,7 @@ def test_a_release_is_followed_and_reverted_and_the_application_removed(live, ta
     expect(buttons(tab.visit("/applications/releases", name="notes"))).to_have_text(["Start", "Remove", "Destroy"])
     assert "Type notes to destroy it" in str(tab.act("destroy-application", typed="other"))
     tab.main.locator('[data-action^="/actions/destroy-application"]').click()
-    expect(tab.dialog.locator(".listing").first).to_contain_text("secret notes.TOKEN")
+    expect(tab.dialog.locator(".listing").first).to_contain_text("Secret notes.TOKEN")
     tab.page.keyboard.press("Escape")
     assert tab.act("remove-application", command="loggos fleet stop notes --remove") == "done"
     wait_for(lambda: all(each["name"] != "notes" for each in live.call("app.list")["applications"]))
