@@ -9,8 +9,9 @@ from loggos.fleet.applications import Deploy, Environment, StopApplication
 from loggos.fleet.commands import Stop
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import SecretRef, VolumeSpec
+from loggos.operations.problems.workloads import removal_problems
 from tests.fleet.machine.test_releases import Shop
-from tests.fleet.machine.world import service
+from tests.fleet.machine.world import WALL_MS, service
 
 NAME = "shop-preview-a"
 PREVIEW = Environment("shop", "preview", "a", "shop-preview", lifetime_ms=3_600_000)
@@ -69,14 +70,17 @@ def test_a_wrong_wall_clock_does_not_change_a_preview_s_lifetime(at_apply_ms, la
     assert world.exists_after(PREVIEW.lifetime_ms // 2) and not world.exists_after(PREVIEW.lifetime_ms // 2)
 
 
-def test_an_expiry_that_would_be_rejected_waits_without_proposing_anything():
+def test_an_expiry_that_would_be_rejected_waits_and_is_a_problem():
     world = Previews()
     key = f"{NAME}.KEY"
     world.settle(deploy(copies=((key, b"one"),)))
     world.apply(service("edge", secrets=(SecretRef(key),)))
+    assert not list(removal_problems(world.machine, expiry_ms(world) - 1))
     assert world.exists_after(YEAR_MS)
+    (found,) = removal_problems(world.machine, expiry_ms(world))
+    assert found.problem.key == f"removal_stuck:{NAME}" and "edge receives the secret" in found.problem.cause
     world.do(Stop("edge", is_removed=True))
-    assert not world.exists_after(0)
+    assert not world.exists_after(0) and not list(removal_problems(world.machine, WALL_MS + 2 * YEAR_MS))
 
 
 @pytest.mark.parametrize("environment", [None, Environment("shop", "preview-a", lifetime_ms=1, expires_ms=1)])

@@ -16,6 +16,7 @@ from loggos.fleet.secrets.store import Changes, SecretStore
 from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import Kind, LogRetention, Postgres, Redis, SecretRef, VolumeSpec
 from loggos.node.api import ApiError, Call
+from loggos.operations.problems.workloads import removal_problems
 from loggos.security.grants import Operation, Principal, ResourceType
 from tests.fleet.api.test_lent_rights import call
 from tests.fleet.machine.test_volumes import VolumeWorld
@@ -166,3 +167,13 @@ def test_a_destruction_spares_what_is_not_the_application_s():
     world.apply(service("edge", secrets=(SecretRef("example.key"),)))
     assert "edge receives the secret" in world.propose(DestroyApplication("example")).reason
     assert "not the name of an application" in world.propose(DestroyApplication("")).reason
+
+
+def test_a_destruction_that_fails_is_a_problem_until_its_step_succeeds():
+    world = World(1)
+    world.do(DestroyApplication("shop"))
+    assert not list(removal_problems(world.machine, 0))
+    world.do(ReportDestruction("shop", world.index, 1, "node 1: its logs or caches are still there"))
+    (found,) = removal_problems(world.machine, 0)
+    assert found.problem.key == "removal_stuck:shop" and "are still there" in found.problem.cause
+    assert report(world, 1).is_done and not list(removal_problems(world.machine, 0))

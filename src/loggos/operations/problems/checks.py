@@ -220,6 +220,7 @@ class ProblemChecks:
         fleet = self._fleet
         found = list(workloads.runner_problems(fleet.nodes))
         found += workloads.maintenance_problems(fleet)
+        found += workloads.removal_problems(fleet, self._clock.wall_ms())
         risks = self._zone_risks()
         async for name in paced(sorted(fleet.workloads.keys()), WORKLOADS_PER_TURN):
             workload = fleet.workloads.get(name)

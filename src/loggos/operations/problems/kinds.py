@@ -74,6 +74,7 @@ KINDS: Final = {
     "redis_persistence": Kind("fleet", _CRITICAL, BLIP_S, "workload"),
     "release_failed": Kind("fleet", _WARNING, AT_ONCE, "application"),
     "logs_not_shipped": Kind("node", _WARNING, REBOOT_S, "application"),
+    "removal_stuck": Kind("fleet", _WARNING, REBOOT_S, "application"),
     "application_maintenance": Kind("fleet", _WARNING, WORK_S, "application"),
     "rollout_failed": Kind("fleet", _WARNING, AT_ONCE, "workload"),
     "task_failed": Kind("fleet", _WARNING, AT_ONCE, "workload"),

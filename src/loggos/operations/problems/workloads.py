@@ -13,11 +13,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.plurals import counted
+from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.diagnosis import NODE_ADVICE, diagnose, has_lost_bucket
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.applications import Application, AppRelease
 from loggos.fleet.managed.registry import built_in, managed_of
+from loggos.fleet.removal.commands import DestroyApplication
+from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import Condition, FleetNode, RolloutState, Run, RunState, Task, TaskState
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import RELEASE, scoped
@@ -212,6 +215,25 @@ def maintenance_problems(fleet: FleetTables) -> Iterator[Found]:
             remedy = f"End it with `loggos fleet maintenance {name} off`. `loggos fleet show {name}` tries each proxy"
             what = f"Maintenance mode is on for application {name}"
             yield Found(problem("application_maintenance", name, what, cause, remedy, f"/applications/show?name={name}"))
+
+
+def removal_problems(fleet: FleetStateMachine, wall_ms: int) -> Iterator[Found]:
+    """Yield a problem for each destruction whose last step has failed, and for each preview whose expiry is blocked."""
+    failures = {row.name: row.failure for row in fleet.destructions if row.failure}
+    for name, failure in failures.items():
+        remedy = "Remove that cause, and read that node's `node.log`. The cluster tries again every few seconds"
+        what = f"The destruction of application {name} fails"
+        yield Found(problem("removal_stuck", name, what, failure, remedy, "/applications"))
+    for application in fleet.applications:
+        name, environment = application.name, application.environment
+        is_due = environment is not None and application.is_preview and environment.expires_wall_ms <= wall_ms
+        if is_due and not application.is_removed and name not in failures:
+            try:
+                fleet.check_destruction(DestroyApplication(name))
+            except CommandRejectedError as error:
+                remedy = "Remove that cause, and the cluster destroys the preview. To keep it for longer, apply it again"
+                link = f"/applications/show?name={name}"
+                yield Found(problem("removal_stuck", name, f"The preview {name} cannot expire", str(error), remedy, link))
 
 
 def _release_problem(application: Application, release: AppRelease) -> Problem:
