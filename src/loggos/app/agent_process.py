@@ -164,7 +164,8 @@ class AgentProcess(NodeChild):
         agent.env.spawner.spawn(keep_instances_informed(self._host), "Redis instances")
         others = [self.log_search, certificates, sessions, images, self._secret_store, self._volume_copies, uploads]
         volumes = next(component for component in components if isinstance(component, VolumeApi))
-        removals = RemovalApi(agent, Destroyer(agent, runner, self.code_store, self._certificates, self.node_logs), volumes)
+        destroyer = Destroyer(agent, runner, self.code_store, self._certificates, self.node_logs, self.private_directory)
+        removals = RemovalApi(agent, destroyer, volumes)
         return [*history, *databases, upgrades, removals, LogShipper(agent, self.node_logs), *others]
 
     def launch_steps(self, agent: Agent) -> list[LaunchStep]:

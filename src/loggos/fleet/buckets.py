@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -30,9 +31,15 @@ def bucket_problem(name: str) -> str:
     return ""
 
 
+def preview_bucket_prefix(application: str) -> str:
+    """Return the start of the names of a preview's buckets. Those have no '_', so a digest tells `my_shop` from `my-shop`."""
+    digest = f"-{hashlib.sha256(application.encode()).hexdigest()[:6]}" if "_" in application else ""
+    return f"{application.replace('_', '-')}{digest}."
+
+
 def is_preview_bucket(application: str, bucket: str) -> bool:
     """Return whether a bucket has the name that a preview's own gets. No grant on files can name those in advance."""
-    return "-preview-" in application and bucket.startswith(f"{application.replace('_', '-')}.")
+    return "-preview-" in application and bucket.startswith(preview_bucket_prefix(application))
 
 
 def bucket_url_problem(url: str) -> str:

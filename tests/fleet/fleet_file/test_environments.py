@@ -202,3 +202,10 @@ def test_an_environment_is_the_same_project_and_leaves_the_shared_tables(tmp_pat
     assert (staging.queues, {each.application for each in staging.specs}) == ((), {"shop-staging"})
     assert "proxy and queues stay" in capsys.readouterr().out
     assert project_of(staging) == project_of(read_chosen(tmp_path, None))
+
+
+@pytest.mark.parametrize("branch", ["a", "a" * 50])
+def test_previews_of_applications_with_similar_names_have_different_buckets(branch):
+    texts = [SHOP.replace('"shop"', f'"{name}"') for name in ("my-own-shop", "my_own-shop", "my-own_shop")]
+    webs = [spec(read(text, branch=branch, host="a.test")) for text in texts]
+    assert len({web.bucket for web in webs}) == len(webs) and not any(map(spec_problem, webs))

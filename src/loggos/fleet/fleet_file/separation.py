@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from loggos.base.errors import InputError
 from loggos.fleet.applications import scope_of
 from loggos.fleet.bounds import NAME_CHARS_MAX
-from loggos.fleet.buckets import bucket_problem
+from loggos.fleet.buckets import bucket_problem, preview_bucket_prefix
 from loggos.fleet.fleet_file.overrides import SHARED_TABLES, Variant
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_route
@@ -92,7 +92,7 @@ def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec
 
 def _preview_bucket(application: str, bucket: str) -> str:
     """Return a name that only this preview has, because its buckets are deleted with it."""
-    prefix = f"{application.replace('_', '-')}."
+    prefix = preview_bucket_prefix(application)
     return prefix + (bucket if len(prefix + bucket) <= NAME_CHARS_MAX else hashlib.sha256(bucket.encode()).hexdigest()[:8])
 
 

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.applications import Deploy, Environment, prefix_of, preview_prefix, scope_of
+from loggos.fleet.applications import Deploy, Environment, preview_prefix, scope_of
 from loggos.fleet.bounds import AMOUNT_MAX, PROJECT_BYTES_MAX
+from loggos.fleet.buckets import is_preview_bucket
 from loggos.fleet.handlers.destructions import DestructionHandlers
 from loggos.fleet.release_rules import with_current_secrets
 from loggos.fleet.removal.commands import has_data
@@ -81,7 +82,6 @@ class EnvironmentHandlers(DestructionHandlers):
             raise CommandRejectedError(f"{what}, and a preview expires: rename the branch, or run `loggos fleet destroy {name}`")
         if preview is None:
             return
-        buckets = prefix_of(name.replace("_", "-"))
-        is_own = all(spec.bucket.startswith(buckets) for spec in command.specs if spec.bucket)
+        is_own = all(is_preview_bucket(name, spec.bucket) for spec in command.specs if spec.bucket)
         if not (is_own and name.startswith(preview_prefix(preview.base)) and 0 < preview.lifetime_ms <= AMOUNT_MAX):
             raise CommandRejectedError(f"{name} lacks the name, the buckets or the lifetime of a preview")

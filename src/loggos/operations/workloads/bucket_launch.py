@@ -50,7 +50,10 @@ class BucketStep:
         endpoint = self._nearest_endpoint()
         if spec.bucket_url and not is_release_command(spec):  # the first one runs before the host has a certificate
             endpoint = spec.bucket_url
-        await self._store.in_thread(lambda files: provide_bucket(files, bucket, spec.application if spec.bucket else ""))
+        owner = spec.application if spec.bucket else ""
+        application = self._agent.machine.applications.get(owner)
+        needs_no_grant = self._trusted_cas is not None and application is not None and application.is_preview
+        await self._store.in_thread(lambda files: provide_bucket(files, bucket, owner, must_own=needs_no_grant))
         variables = s3_variables(endpoint, *await self._access_key(task, spec, bucket))
         variables["AWS_STORAGE_BUCKET_NAME"] = bucket
         if self._trusted_cas is not None:

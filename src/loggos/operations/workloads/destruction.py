@@ -1,6 +1,7 @@
 """An agent's part in destroying an application. fleet/removal/commands.py describes the steps.
 
 Each step can be repeated, and is reported only after a second look has found nothing. So any agent can take over at any moment.
+Things are deleted by name, so an agent confirms with the leader before each deletion that no other has finished its step.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -17,10 +19,11 @@ from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.account_sweeper import kept_accounts
 from loggos.fleet.api.calls import commit
-from loggos.fleet.applications import scope_of
+from loggos.fleet.applications import prefix_of, scope_of
 from loggos.fleet.bounds import COMMAND_ROWS_MAX, clipped
 from loggos.fleet.code.request import CACHES
 from loggos.fleet.commands import DeleteVolumes
+from loggos.fleet.postgres.names import authority_file
 from loggos.fleet.removal.commands import SHARED, Destruction, ReportDestruction, hosts_of, seeded_databases
 from loggos.fleet.removal.views import Item
 from loggos.fleet.runner.interface import RunnerUnavailableError
@@ -50,17 +53,28 @@ LOOK_PAUSE_S: Final = 0.25
 logger = logging.getLogger("loggos.fleet")
 
 
+class _NotDueError(Exception):
+    """A step may not be this agent's any more, so the name may be that of a later application."""
+
+
 class Destroyer:
-    """The agent's component that carries out destructions. It is idle while there is none."""
+    """The agent's component that carries out destructions. It is idle while there is none. `directory` is the agent's own."""
 
     def __init__(
-        self, agent: Agent, runner: RunnerClient, store: CodeStore, certificates: CertificateDelivery, logs: NodeLogs
+        self,
+        agent: Agent,
+        runner: RunnerClient,
+        store: CodeStore,
+        certificates: CertificateDelivery,
+        logs: NodeLogs,
+        directory: Path,
     ) -> None:
         self._agent = agent
         self._store = store
         self._certificates = certificates
         self._runner = runner
         self._logs = logs
+        self._directory = directory
         self._has_work = asyncio.Event()
         agent.on_change.append(lambda: self._has_work.set() if self._due() else None)
         agent.env.spawner.spawn(self._run(), "destructions")
@@ -133,15 +147,15 @@ class Destroyer:
     async def _take_step(self, row: Destruction, node: int) -> bool:
         """Do one part and report it. Return whether that has succeeded."""
         agent = self._agent
-        # An agent that lags behind must not delete what belongs to a later application of this name.
-        if not await agent.catch_up() or (row.term, node) not in ((each.term, part) for each, part in self._due()):
-            return False
         failure = ""
         try:
+            await self._confirm(row, node)
             if node == SHARED:
                 await self._delete_shared(row)
             elif node == agent.config.id and row.name not in agent.machine.applications:
-                await _await_absence(self._is_on_node, row.name, "its logs or caches are")
+                await _await_absence(partial(self._is_on_node, row), "its logs or caches are")
+        except _NotDueError:
+            return False
         except (LoggosError, CommandRejectedError, OSError) as error:
             failure = clipped(f"node {agent.config.id}: {error}")
             if failure == row.failure:
@@ -153,37 +167,56 @@ class Destroyer:
             logger.info("destroyed the application %s", row.name)
         return is_reported and not failure
 
+    async def _confirm(self, row: Destruction, node: int) -> None:
+        """Raise _NotDueError unless the step is still due. This agent may lag behind, or have been frozen."""
+        if not await self._agent.catch_up() or (row.term, node) not in ((each.term, part) for each, part in self._due()):
+            raise _NotDueError
+
     async def _delete_shared(self, row: Destruction) -> None:
         agent, name = self._agent, row.name
         volumes = [each.id for each in agent.machine.volumes if scope_of(each.workload) == name]
         for start in range(0, len(volumes), COMMAND_ROWS_MAX):
             await commit(agent, DeleteVolumes(tuple(volumes[start : start + COMMAND_ROWS_MAX]), user=row.user))
         if seeded_databases(agent.machine, name):
+            await self._confirm(row, SHARED)
             await with_znodes(agent, lambda znodes: delete_znodes(znodes, name))
         for item in await self.stored(name):
+            await self._confirm(row, SHARED)
             await self._with_files(methodcaller("delete", item.name, recursive=True))
         for host in await self.certified(name, row.hosts):
+            await self._confirm(row, SHARED)
             await self._certificates.propose(RemoveSetting(CERTIFICATE, host))
-        await _await_absence(self.has_topic, name, "the topic with its logs is")
+        await _await_absence(partial(self.has_topic, name), "the topic with its logs is")
         if left := [each.name for each in await self.stored(name)] + await self.certified(name, row.hosts):
             raise NotReadyError(f"{left[0]} is still there")
 
-    async def _is_on_node(self, name: str) -> bool:
-        """Have the runner delete an application's logs and accounts, and return whether those or its caches remain."""
+    async def _confirm_own(self, row: Destruction) -> None:
+        """Raise _NotDueError also if the name is in use again, which a node that has not reported does not prevent."""
+        await self._confirm(row, self._agent.config.id)
+        if row.name in self._agent.machine.applications:
+            raise _NotDueError
+
+    async def _is_on_node(self, row: Destruction) -> bool:
+        """Delete an application's logs, accounts and databases' CAs on this node, and return whether those or caches remain."""
+        name = row.name
+        await self._confirm_own(row)
+        for path in self._directory.glob(authority_file(f"{prefix_of(name)}*")):
+            path.unlink(missing_ok=True)
         try:
             has_logs = not await self._logs.erase_own(name)
         except RunnerUnavailableError as error:
             if UNKNOWN_CALL not in str(error):
                 raise
             has_logs = False  # An older runner has deleted the output with the tasks.
+        await self._confirm_own(row)
         has_accounts = not await self._runner.keep_accounts(kept_accounts(self._agent.machine))
         cache = Layout(Path(self._agent.section.directory)).cache / CACHES / name
         return has_logs or has_accounts or await asyncio.to_thread(os.path.exists, cache)
 
 
-async def _await_absence(exists: Callable[[str], Awaitable[bool]], application: str, what: str) -> None:
+async def _await_absence(exists: Callable[[], Awaitable[bool]], what: str) -> None:
     for _ in range(LOOKS_MAX):
-        if not await exists(application):
+        if not await exists():
             return
         await asyncio.sleep(LOOK_PAUSE_S)
     raise NotReadyError(f"{what} still there")

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.applications import prefix_of
 from loggos.fleet.buckets import bucket_problem, is_preview_bucket
 from loggos.fleet.managed.registry import DATABASES
@@ -27,20 +28,29 @@ if TYPE_CHECKING:
 CREATOR: Final = "trusted.loggos.application"
 
 
-def provide_bucket(store: StoredArchives, bucket: str, application: str) -> None:
-    """Create a bucket for a workload of an application, or of none for "", and keep the record of its creator true."""
+def provide_bucket(store: StoredArchives, bucket: str, application: str, *, must_own: bool = False) -> None:
+    """Create a bucket for a workload of an application, or of none for "", and keep the record of its creator true.
+
+    With `must_own`, this raises LaunchError unless the bucket belongs to the application.
+    """
     is_absent = not store.has_bucket(bucket)
     store.ensure_bucket(bucket)
     mark = {"xattr.name": CREATOR}
     own = _encoded(f"{application} {bucket}")
     # A later preview of this name expires without a user, and must not take the bucket of an ordinary application with it.
     may_own = bool(application) and ("-preview-" not in application or is_preview_bucket(application, bucket))
+    creator = None
     with suppress(PermissionError):  # a node without TLS may not be believed; it has then created no bucket either
         if is_absent and may_own:
             with suppress(OSError):  # another task was first. A bucket without the record is only kept
                 store.files.set("SETXATTR", f"/{bucket}", flag="CREATE", **mark, **{"xattr.value": own})
-        if _creator(store.files, f"/{bucket}") not in (None, own, _encoded("*")):
+        creator = _creator(store.files, f"/{bucket}")
+        if not must_own and creator not in (None, own, _encoded("*")):
             store.files.set("SETXATTR", f"/{bucket}", flag="REPLACE", **mark, **{"xattr.value": _encoded("*")})
+    if must_own and creator != own:
+        what = f"/{bucket} is not the bucket of {application} alone, and a preview gets no other"
+        # Another of its tasks may have created it a moment ago, and be about to record that.
+        raise LaunchError(f"{what}: rename the branch, or have that directory moved", is_passing=creator is None)
 
 
 def _encoded(text: str) -> str:
