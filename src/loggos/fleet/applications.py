@@ -12,7 +12,7 @@ from loggos.base.state_machine import Command
 from loggos.base.table import Record
 from loggos.fleet.choices.rows import Maintenance, Pages
 from loggos.fleet.managed.registry import is_database
-from loggos.fleet.workloads import RELEASE, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.workloads import RELEASE, LogRetention, QueueSpec, WorkloadSpec, scoped
 
 APPLICATIONS_LEVEL: Final = 6  # the feature level of all commands in this file
 INSTALLER_PREFIX: Final = "UV_INDEX_"  # of the secrets that only the installer receives
@@ -97,6 +97,8 @@ class Application(Record, frozen=True):
     maintenance: Maintenance | None = None
     first_task: int = 0  # lower ids belonged to a removed application of this name; 0 if it was created below level 7
     created_wall_ms: int = 0  # likewise
+    logs: LogRetention | None = None  # of the file that was applied last
+    restored_wall_ms: int = 0  # when it came from a backup, which holds no logs
 
     @property
     def is_preview(self) -> bool:

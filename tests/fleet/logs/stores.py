@@ -56,6 +56,7 @@ class Fleet:
         self.down: set[int] = set()
         self.archive: list = []
         self.archive_reads = 0
+        self.restored_us = 0
         self.raw: dict[int, bytes] = {}  # the standard output of the ended tasks of an older runner
 
     def search(self, *, will_follow: bool = False, **wanted: object) -> LogSearch:
@@ -73,7 +74,7 @@ class Fleet:
         reads = [*reads, *(Read(node) for node in self.nodes if adds_nodes and node not in {read.node for read in reads})]
         pages = tuple((read, self._page(query, mode, read)) for read in reads)
         archived = tuple({entry.node for entry in self.archive})
-        return Pages(pages, T0, True, False, archived=archived)
+        return Pages(pages, T0, True, False, archived=archived, restored_us=self.restored_us)
 
     def _page(self, query: Query, mode: str, read: Read) -> Page:
         query = replace(query, after=read.after, until_us=min(query.until_us, read.until_us))

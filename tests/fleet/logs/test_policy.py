@@ -3,13 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.applications import Deploy
+from loggos.fleet.applications import ChangeSecrets, Deploy, RevertApplication
+from loggos.fleet.bounds import RELEASES_KEPT
 from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
 from loggos.fleet.removal.losses import losses
 from loggos.fleet.validation import spec_problem
 from loggos.fleet.workloads import LogRetention
 from tests.fleet.machine.world import batch
-from tests.fleet.removal.test_rules import WEB, shop
+from tests.fleet.removal.test_rules import SETTLE, WEB, shop
 
 
 @pytest.mark.parametrize("fields", [{"logs": LogRetention(keep_ms=-5)}, {"logs": LogRetention(size_mib=1 << 62)}, {"surge": -1}])
@@ -24,3 +25,19 @@ def test_a_temporary_task_that_a_deployer_may_add_shortens_no_retention():
     assert not list(losses(world.machine, brief))
     world.do(Deploy((brief, WEB)))
     assert retention_of(world.machine, "shop") == DEFAULT_RETENTION
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("logs", [None, LogRetention(keep_ms=30 * 86_400_000, size_mib=64)])
+def test_the_setting_that_was_applied_last_outlasts_its_release(logs):
+    brief = replace(WEB, logs=LogRetention(3_600_000, 8))
+    world = shop(brief)
+    for command in Deploy((replace(WEB, logs=logs),)), RevertApplication("shop", 1):
+        world.do(command)
+        world.run(SETTLE)
+    for number in range(RELEASES_KEPT + 1):
+        world.do(ChangeSecrets("shop", (("shop.KEY", b"value %d" % number),)))
+    world.run(SETTLE)
+    assert retention_of(world.machine, "shop") == (logs or DEFAULT_RETENTION)
+    world.do(Deploy((brief,)))  # which makes no release, since that is what runs
+    assert retention_of(world.machine, "shop") == brief.logs

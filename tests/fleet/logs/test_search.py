@@ -157,3 +157,12 @@ def test_a_pattern_that_would_take_for_ever_is_given_up():
     _, select = read_filter("", "", ["(a+)+$"], 0, ignores_case=False, is_regex=True)
     with pytest.raises(InputError, match="nested repetition"):
         select([Entry(T0, 1, "stdout", 0, 1, "shop.web", 1, "a" * 99 + "b")])
+
+
+def test_a_search_that_reaches_back_before_a_restore_says_so(tmp_path):
+    fleet = Fleet(Node(tmp_path))
+    fleet.restored_us = T0 - HOUR_US
+    for since_us, is_said in (0, True), (T0 - 2 * HOUR_US, True), (T0 - HOUR_US, False):
+        search = fleet.search(since_us=since_us)
+        list(search.entries())
+        assert any("holds no logs" in note for note in search.notes) == is_said

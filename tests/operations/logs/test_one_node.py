@@ -205,3 +205,4 @@ def test_a_backup_holds_no_logs_and_its_restored_cluster_ships_them(live, tmp_pa
     loggos("restore", str(tmp_path / "backups"), f"--data={tmp_path / 'restored'}", "--nodes=1", **PASSPHRASE)
     with running_node(tmp_path / "restored") as restored:
         wait_for(lambda: texts(restored, "saved") == ["printed after the restore"], "the restored application's line")
+        assert "holds no logs" in " ".join(restored.cli("fleet", "logs", "saved").stderr.split())

@@ -61,10 +61,13 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         if not name:
             return 0
         own = [spec for spec in specs if is_released(spec)]
-        if number := self.repeated_release(name, own, command):
+        number = self.repeated_release(name, own, command)
+        application = self.applications.get(name) or self._new_application(name, stamps)
+        application = replace(application, logs=next((each.logs for each in own if each.logs and not each.is_temporary), None))
+        if application != self.applications.get(name):
+            self.applications.put(application)
+        if number:
             return number
-        if name not in self.applications:
-            self.applications.put(self._new_application(name, stamps))
         members = self._stored_members(((spec, command.user) for spec in own), stamps, command.commit)
         draft = AppRelease(name, 0, members, command.reason or "apply", command.user, is_applied=True, commit=command.commit)
         keeps = tuple(member for member, _ in members if member in command.keeps)
@@ -75,6 +78,11 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
             return Application(name)
         last = self.last_ids.get("task")
         return Application(name, first_task=last.value + 1 if last else 1, created_wall_ms=stamps.wall_ms)
+
+    def mark_restored(self, stamps: Stamps, wall_ms: int) -> None:
+        """Record that the applications have come from a backup, so that a search of their logs can say what it lacks."""
+        for application in list(self.applications) if stamps.level >= RELEASES_LEVEL else ():
+            self.applications.put(replace(application, restored_wall_ms=wall_ms))
 
     def released_application(self, specs: Sequence[WorkloadSpec]) -> str:
         """Return the application of which `specs` are a release, or "". Temporary tasks alone only run in an application.

@@ -133,7 +133,8 @@ class LogSearchApi:
         created_ms = application.created_wall_ms or min((each.wall_ms for each in releases), default=0)
         is_known = not query.workload or bool(workload) or any(query.workload in dict(each.members) for each in releases)
         keep_ms = retention_of(machine, application.name).keep_ms
-        return replace(result, is_known=is_known, keep_ms=keep_ms, created_us=created_ms * 1000)
+        restored_us = application.restored_wall_ms * 1000
+        return replace(result, is_known=is_known, keep_ms=keep_ms, created_us=created_ms * 1000, restored_us=restored_us)
 
     async def _archived_nodes(self, query: Query) -> set[int]:
         if self.archive is not None and query.application:

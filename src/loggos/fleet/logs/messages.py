@@ -35,4 +35,5 @@ class Pages(msgspec.Struct, frozen=True):
     is_known: bool = True  # False for a workload of which the cluster has no trace, although its nodes may
     keep_ms: int = 0  # of an application
     created_us: int = 0
+    restored_us: int = 0  # when an application came from a backup
     archived: tuple[int, ...] = ()  # the nodes of which the topic has entries; only the first call of a search has this

@@ -18,10 +18,8 @@ DEFAULT_RETENTION: Final = LogRetention(keep_ms=7 * 24 * 3_600_000, size_mib=1_0
 
 def retention_of(tables: FleetTables, application: str) -> LogRetention:
     """Return the setting of the file that was applied last. A revert does not change it, since that could delete logs."""
-    releases = tables.releases_of(application)
-    latest = [release for release in releases if release.is_applied][-1:] or releases[-1:]
-    revisions = filter(None, (tables.revisions.get(member) for release in latest for member in release.members))
-    own = next((each.spec.logs for each in revisions if each.spec.logs and not each.spec.is_temporary), DEFAULT_RETENTION)
+    row = tables.applications.get(application)
+    own = row.logs if row and row.logs else DEFAULT_RETENTION
     return LogRetention(own.keep_ms or DEFAULT_RETENTION.keep_ms, own.size_mib or DEFAULT_RETENTION.size_mib)
 
 

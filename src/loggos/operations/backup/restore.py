@@ -250,6 +250,7 @@ class Restore:
             self._apply(FLEET, Lose(task=task.id, epoch=task.epoch))
         restore_volumes(fleet, self._modified_ms, time.time_ns() // 1_000_000)
         fleet.fail_pending_releases(self._registry.index, self._registry.stamps)
+        fleet.mark_restored(self._registry.stamps, time.time_ns() // 1_000_000)
         fleet.nodes.replace_contents(fleet.nodes.empty_copy())
         fleet.marks.replace_contents(fleet.marks.empty_copy())
 

@@ -156,6 +156,9 @@ class LogSearch:
         expired_us = facts.now_us - facts.keep_ms * 1000 if facts.keep_ms else 0
         if 0 < self._filter.since_us < expired_us - 60_000_000 and facts.created_us < expired_us:
             self._note(f"logs are kept for {duration(facts.keep_ms)}, so those before {moment(expired_us)} are gone")
+        if facts.restored_us > max(self._filter.since_us, expired_us):
+            what = f"the cluster was restored at {moment(facts.restored_us)} from a backup, which holds no logs"
+            self._note(f"{what}, so earlier lines are missing unless a node has kept them on its disk")
         for read, page in facts.pages:
             self._sources.append(_Source(read))
             self._receive(self._sources[-1], read, page)
