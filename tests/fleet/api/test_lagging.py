@@ -39,15 +39,15 @@ class LaggingNode(AccessControl):
         done(None if self._barrier == "times out" else 1)
 
 
-def server_of(node, routes):
+def server_of(node, routes, machine=None):
     security = SimpleNamespace(names=(), secrets="")
     config = SimpleNamespace(http_names=(), ports=Ports(), host="localhost", security=security, peer_addresses=dict)
-    context = SimpleNamespace(config=config, env=SimpleNamespace(spawner=None), access=node, log=node)
+    context = SimpleNamespace(config=config, env=SimpleNamespace(spawner=None), access=node, log=node, machine=machine)
     return FleetApiServer(context, routes, Path())
 
 
-def post(server, route):
-    request = HttpRequest(f"/api/v1/{route}", "", "POST", format_basic("alice", "secret"), JSON, b"{}", Client("fleet", "::1"))
+def post(server, route, body=b"{}"):
+    request = HttpRequest(f"/api/v1/{route}", "", "POST", format_basic("alice", "secret"), JSON, body, Client("fleet", "::1"))
     return server.respond(request, None, lambda: None)
 
 

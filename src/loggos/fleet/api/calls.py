@@ -6,6 +6,7 @@ least one name, and on the argument `name` if it has one. A handler checks any f
 
 from __future__ import annotations
 
+import re
 from enum import Enum
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -60,6 +61,7 @@ _VERBS: Final = {
     FleetRight.SUPERUSER: "be the superuser of",
 }
 _QUOTED_CHARS_MAX: Final = 80
+_APPLICATION: Final = re.compile(r"[a-z0-9][a-z0-9_-]*")
 
 
 def allows(principal: Principal, right: FleetRight, name: str | None = None) -> bool:
@@ -81,7 +83,8 @@ def require(access: AccessControl, call: Call, right: FleetRight, name: str | No
     user, operation = call.principal.name, right.name.lower()
     access.record_denial(call.principal, f"{operation} fleet", name or "*", call.client)
     what = name[:_QUOTED_CHARS_MAX] if name else "anything in the fleet"
-    grant = f"loggos grant {user} fleet {what if name else 'PREFIX'} --op {operation}"
+    target = f"application {scope_of(what)}" if _APPLICATION.fullmatch(scope_of(what)) else f"fleet {what if name else 'PREFIX'}"
+    grant = f"loggos grant {user} {target} --op {operation}"
     refused = f"{action}, which needs the right {operation}" if action else f"{_VERBS[right]} {what}"
     if not action and right is FleetRight.SUBMIT and allows(call.principal, FleetRight.DEPLOY, name):
         refused = "do this, which needs the right submit, while deploy allows only releases and reverts"

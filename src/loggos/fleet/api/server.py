@@ -17,8 +17,9 @@ from loggos.base.addresses import join_address
 from loggos.base.errors import InputError, NotReadyError, OverloadedError
 from loggos.base.polling import poll_until
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import CHANGING, FleetRight, Routes, require
+from loggos.fleet.api.calls import CHANGING, FleetRight, Routes, allows, require
 from loggos.fleet.api.older_clients import for_older_client
+from loggos.fleet.applications import prefix_of
 from loggos.fleet.commands import AGENT
 from loggos.fleet.config import API
 from loggos.fleet.runner.interface import RunnerUnavailableError
@@ -113,10 +114,13 @@ class FleetApiServer:
         require_json_post(request)
         is_current = route.right is FleetRight.USER or await self._catch_up(route.right)
         call = Call(await self._identify(request, route.right), request.client, is_current)
-        require(self._access, call, route.right)
-        arguments = decode_arguments(request, route.arguments)
+        try:
+            arguments = decode_arguments(request, route.arguments)
+        except ApiError:
+            require(self._access, call, route.right)
+            raise
         subject = getattr(arguments, "name", None) or None
-        require(self._access, call, route.right, subject)
+        self._require(call, name, subject)
         calls_max = CALLS_MAX - _CALLS_SPARED.get(route.right, 0)
         if self._calls >= calls_max and name != "hello":  # which precedes a client's other calls
             raise OverloadedError(f"this agent already serves {self._calls} calls: try again, or use another node")
@@ -132,6 +136,15 @@ class FleetApiServer:
             principal = await self._identify(request._replace(is_known=True), route.right)
             require(self._access, Call(principal, call.client), route.right, subject)
         return for_older_client(name, result, request.accept)
+
+    def _require(self, call: Call, route: str, subject: str | None) -> None:
+        """Raise ApiError unless a call is allowed. A denial names an application's prefix, since "shop" covers "shop-staging"."""
+        right = self.routes[route].right
+        if subject and not allows(call.principal, right, subject) and not route.startswith("secret."):
+            machine = self._context.machine
+            if subject in machine.applications and subject not in machine.workloads:
+                require(self._access, call, right, prefix_of(subject))
+        require(self._access, call, right, subject)
 
     async def _catch_up(self, right: FleetRight) -> bool:
         """Wait for all acknowledged writes. Return False if a read must do without them, or raise NotReadyError."""

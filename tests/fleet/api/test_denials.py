@@ -1,0 +1,38 @@
+"""The grant that a denial advises covers an application, and none whose name begins like it."""
+
+import asyncio
+import json
+
+import pytest
+
+from loggos.client.grants import make_grants
+from loggos.fleet.api.calls import FleetRight
+from loggos.fleet.applications import Deploy
+from loggos.fleet.logs.api import SearchLogs
+from loggos.node.api import Route
+from loggos.security.grants import Principal
+from tests.fleet.api.test_lagging import LaggingNode, post, server_of
+from tests.fleet.machine.world import World, service
+
+
+def denial(name, granted, route="fleet.logs", right=FleetRight.LOGS):
+    world = World(0)
+    world.do(Deploy((service("shop.web", application="shop"),)))
+    node = LaggingNode(1, "succeeds")
+    grants = make_grants("alice", "application", *granted, is_exact=False, is_deny=False) if granted else ()
+    node.verify = lambda user, *_: Principal(user, grants=tuple(grants))
+    server = server_of(node, {route: Route(right, SearchLogs, None)}, world.machine)
+    response = asyncio.run(post(server, route, json.dumps({"name": name}).encode()))
+    assert response.status == 403
+    return response.body.decode()
+
+
+@pytest.mark.parametrize("name", ["shop", "shop.", "shop.web"])
+@pytest.mark.parametrize("granted", [(), ("shop", ["view"]), ("blog", ["logs"])])
+def test_a_denial_advises_the_missing_right_on_the_application(name, granted):
+    assert "`loggos grant alice application shop --op logs`" in denial(name, granted)
+
+
+def test_what_is_no_application_keeps_its_own_name():
+    assert "`loggos grant alice fleet bank-db --op logs`" in denial("bank-db", ())
+    assert "`loggos grant alice fleet shop --op deploy`" in denial("shop", (), "secret.set", FleetRight.DEPLOY)
