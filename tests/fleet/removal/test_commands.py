@@ -171,6 +171,21 @@ def test_a_deployer_destroys_its_preview_with_the_bucket(secured, tmp_path):
     assert "blog" not in root_of(secured)
 
 
+def test_a_preview_does_not_get_another_s_bucket_with_its_name(secured, tmp_path):
+    ci = ci_user(secured, "taker", tmp_path, "fleet news-preview --op deploy")
+    bucket = "news-preview-a.news-uploads"
+    spec = service("owner.web", "sleep", "600", application="owner", bucket=bucket, timing={"healthy_ms": 1})
+    secured.apply(spec)
+    secured.ready(spec.name)
+    assert "is not the bucket of news-preview-a alone" in ci("fleet apply --preview a", BLOG.replace("blog", "news"), code=1)
+    assert "`loggos grant taker application owner --op logs`" in ci("fleet logs owner", code=1)
+    secured.cli("fleet", "stop", "owner")
+    assert "`loggos fleet start owner`" in secured.cli("secret", "set", "KEY", "--app", "owner", "--generate").stdout
+    assert f"/{bucket}" in secured.cli("fleet", "destroy", "owner", "--confirm", "owner").stdout
+    assert bucket not in root_of(secured)
+    ci("fleet destroy news-preview-a --confirm news-preview-a")
+
+
 def test_only_an_application_s_own_bucket_and_certificate_go(secured):
     admin = AdminClient(secured.api.profile.consoles, secured.api.profile)
     secured.cli("fs", "mkdir", "/earlier")

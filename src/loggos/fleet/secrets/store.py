@@ -180,6 +180,7 @@ class SecretStore:
             "also_in_env": sorted(in_env & arguments.values.keys()),
             "release": release,
             "is_deployed": bool(context.machine.releases_of(application)),
+            "is_stopped": (row := context.machine.applications.get(application)) is not None and row.is_stopped,
         }
 
     def _require_right_to_set(self, call: Call, name: str) -> None:
