@@ -107,10 +107,10 @@ def test_a_service_that_was_hardly_ever_ready_is_not_charged_for_whole_nodes():
     assert spending(usage, state, {0: 40}).applications[0].cost == expected
 
 
-@pytest.mark.parametrize("holders", [(1, 2), (1, 2, 3)])
-def test_a_removal_that_needs_a_lower_replication_factor_says_so(holders):
+@pytest.mark.parametrize(("holders", "holds_logs"), [((1, 2), False), ((1, 2, 3), False), ((1, 2, 3), True)])
+def test_a_removal_that_needs_a_lower_replication_factor_says_so(holders, holds_logs):
     usage = months.usage(1, state=months.tables(4, None, (4,) * 3))
     members = tuple(Member(node, is_voter=True) for node in (1, 2, 3))
-    holdings = Holdings(members, (Copies("partitions", holders, holders),), (1, 2, 3))
+    holdings = Holdings(members, (Copies("partitions", holders, holders, holds_logs=holds_logs),), (1, 2, 3))
     last = spending(usage, state_of(usage, holdings), {0: 40}).removals[-1]
-    assert (last.verdict, last.reduces_replication) == ("survives", len(holders) == 3)
+    assert (last.verdict, last.reduces_replication) == ("survives", len(holders) == 3 and not holds_logs)

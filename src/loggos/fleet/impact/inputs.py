@@ -37,6 +37,7 @@ class Copies(msgspec.Struct, frozen=True):
     example: str = ""
     missing: int = 0
     minimum: int = 1
+    holds_logs: bool = False  # a drain then reduces the replicas without --reduce-replication
 
 
 class Holdings(msgspec.Struct, frozen=True):

@@ -166,5 +166,5 @@ def _removal(state: ClusterState, node: int, price: float, remaining: int) -> Re
     verdicts = {each.verdict for each in losses} if remaining > 1 else {"fails"}
     next_loss: Verdict = "fails" if "fails" in verdicts else "survives" if verdicts == {"survives"} else "unknown"
     why = "" if next_loss == "survives" else losses_sentence(losses, remaining)
-    copies = state.holdings.copies if state.holdings else ()
+    copies = [each for each in state.holdings.copies if not each.holds_logs] if state.holdings else []
     return Removal(node, price, "survives", next_loss, why, any(len(each.holders) + each.missing > remaining for each in copies))

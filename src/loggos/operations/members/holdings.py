@@ -31,6 +31,7 @@ async def survey_holdings(statuses: Sequence[MemberStatus], placement: Placement
             needed, minimum = in_sync_minimum(topics, row)
             missing = max(row.wanted_replicas - len(row.replicas), 0)
             key = Copies("partitions", tuple(holders), tuple(live), needed, missing=missing, minimum=minimum)
+            key = replace(key, holds_logs=topic.holds_logs)
             counts[key] += 1
             examples.setdefault(key, f"{topic.name}-{row.number}")
     async for block in paced(all_blocks):
