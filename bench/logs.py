@@ -13,12 +13,14 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 from typing import Final
 
 import psutil
 
+from loggos.bench import report, workspace
 from loggos.fleet.runner.logs import LogWriter
 from loggos.testing import start_cluster
 
@@ -35,6 +37,7 @@ healthy_after = "100ms"
 LINE: Final = b'INFO 10.0.0.%d "GET /orders/%d HTTP/1.1" %s 5120 "Mozilla/5.0 (X11; Linux x86_64)" request=%016x\n'
 FAILURE_EVERY: Final = 10_007  # lines
 LINES_PER_WRITE: Final = 8  # as a shim reads 2,000 lines/s
+FLOOR_S: Final = 3
 HOUR_US: Final = 3_600_000_000
 SEARCHES: Final = {
     "a text that no line has": ("--grep", "no such text"),
@@ -57,8 +60,8 @@ def fill(directories: list[Path], lines: int, span_us: int) -> int:
     return began_us
 
 
-def measure(hosts: str, name: str, lines: int, span_us: int, repeats: int) -> None:
-    """Deploy the application, fill its logs, print the time of each search, and remove it."""
+def measure(hosts: str, lines: int, span_us: int, repeats: int) -> Iterator[tuple[str, int, list[float]]]:
+    """Deploy the application, fill its logs, yield each search with the lines that it printed and its times, and remove it."""
     command = [sys.executable, "-m", "loggos", "fleet"]
     environment = {**os.environ, "LOGGOS_CLUSTER": hosts}
 
@@ -81,24 +84,32 @@ def measure(hosts: str, name: str, lines: int, span_us: int, repeats: int) -> No
                 began_s = time.perf_counter()
                 printed = run("logs", "bench", "--since", since, "--until", until, *words).count(b"\n")
                 times_s.append(time.perf_counter() - began_s)
-            print(f"| {name} | {what} | {printed:,} | {median(times_s):.2f} s | {max(times_s):.2f} s |", flush=True)
+            yield what, printed, times_s
     run("stop", "--remove", "bench")
     while any(directory.exists() for directory in directories):
         time.sleep(0.2)
 
 
-def main() -> None:
-    """Run the benchmark, and print a table."""
-    parser = argparse.ArgumentParser(description=__doc__)
+def main() -> int:
+    """Run the benchmark."""
+    parser = argparse.ArgumentParser(prog="python -m bench.logs", description=__doc__)
     parser.add_argument("--lines", type=int, default=10_000_000)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--repeats", type=int, default=3)
+    parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
     arguments = parser.parse_args()
-    print("| written | search of one hour | lines printed | median | slowest |\n|---|---|---|---|---|")
-    with start_cluster(arguments.nodes, fleet=True) as cluster:
+    result = report.Report(f"Searching one hour among {arguments.lines:,} lines of logs on {arguments.nodes} nodes")
+    rows: list[tuple[str, ...]] = []
+    with workspace.directory(None, result), start_cluster(arguments.nodes, fleet=True) as cluster:
         for name, span_us in (("over 7 days", 7 * 24 * HOUR_US), ("at 2,000 lines/s", arguments.lines * 500)):
-            measure(cluster.hosts, name, arguments.lines, span_us, arguments.repeats)
+            for what, printed, times_s in measure(cluster.hosts, arguments.lines, span_us, arguments.repeats):
+                rows.append((name, what, f"{printed:,}", f"{median(times_s):.2f} s", f"{max(times_s):.2f} s"))
+                if median(times_s) > FLOOR_S:
+                    result.problems.append(f"a search takes more than {FLOOR_S} s: {what}, written {name}")
+    result.facts["method"] = f"the whole command `loggos fleet logs`, with the files in the page cache; floor {FLOOR_S} s"
+    result.tables.append(report.Table("Searches", ("written", "search", "lines printed", "median", "slowest"), rows))
+    return report.conclude(result, arguments.record, parser.prog)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -1,7 +1,7 @@
 """Measures how long a one-line change of the Django example takes to go live on three nodes, and what they use when idle.
 
-This checkout and the last release take turns, and both deploy that release's example. It needs a package index, PostgreSQL,
-Redis and the git history.
+A cluster of the last commit and one of the last release run side by side, because a machine's speed drifts. Both deploy that
+release's example, and take turns. It needs a package index, PostgreSQL, Redis and the git history.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import sys
 import time
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
@@ -85,16 +86,8 @@ class Site:
         spans = [*zip(times, [*times[1:], outcome["ended_wall_ms"]], strict=True), (began_ms, outcome["ended_wall_ms"])]
         return {phase: (end - start) / 1000 for phase, (start, end) in zip(PHASES, spans, strict=True)}
 
-    def idle_use(self, seconds: float) -> dict[str, float]:
-        """Return what all processes of the cluster use, including its tasks."""
-        time.sleep(SETTLE_S)
-        before = self._use()
-        time.sleep(seconds)
-        after = self._use()
-        cpu_s = sum(used - before.get(pid, (0, 0))[0] for pid, (used, _) in after.items())
-        return {"CPU, % of a core": 100 * cpu_s / seconds, "memory, MiB": sum(pss for _, pss in after.values()) / 2**20}
-
-    def _use(self) -> dict[int, tuple[float, int]]:
+    def use(self) -> dict[int, tuple[float, int]]:
+        """Return the CPU seconds and the proportional memory of each process."""
         home = str(Path(self._nodes[0]["data"]).parent)  # A runner leaves its parent, and names its directory.
         roots = [each for each in psutil.process_iter(["cmdline"]) if home in " ".join(each.info["cmdline"] or ())]
         use = {}
@@ -117,20 +110,36 @@ def running_site(source: Path, directory: Path) -> Iterator[Site]:
         yield Site(directory, environment, holder)
 
 
-def measure(site: Site, column: str, given: argparse.Namespace, times: Samples, idle: Samples) -> None:
-    """Add the samples of one cluster. Its first change is not counted, because it may bring the packages to a further node."""
-    for what, value in site.idle_use(given.seconds).items():
-        idle[f"without workloads: {what}", column].append(value)
-    site.deploy()
-    site.release()
-    for variant in (column, SURGE) if column == THIS else (column,):
-        if variant == SURGE:
-            site.replace("fleet.toml", "replicas = 2\n", "replicas = 2\nsurge = 2\n")
-        for _ in range(given.repeats):
-            for phase, seconds in site.release().items():
-                times[phase, variant].append(seconds)
-    for what, value in site.idle_use(given.seconds).items():
-        idle[f"with the example: {what}", column].append(value)
+def measure_idle(sites: dict[str, Site], label: str, seconds: float, samples: Samples) -> None:
+    """Add what all processes of each cluster use, including its tasks, during the same seconds."""
+    time.sleep(SETTLE_S)
+    earlier = {column: site.use() for column, site in sites.items()}
+    time.sleep(seconds)
+    for column, site in sites.items():
+        before, after = earlier[column], site.use()
+        cpu_s = sum(used - before.get(pid, (0, 0))[0] for pid, (used, _) in after.items())
+        samples[f"{label}: CPU, % of a core", column].append(100 * cpu_s / seconds)
+        samples[f"{label}: memory, MiB", column].append(sum(pss for _, pss in after.values()) / 2**20)
+
+
+def measure(sites: dict[str, Site], given: argparse.Namespace, times: Samples, idle: Samples) -> None:
+    """Add all samples. The first change is not counted, because it may bring the packages to a further node."""
+
+    def release(column: str, site: Site) -> None:
+        for phase, seconds in site.release().items():
+            times[phase, column].append(seconds)
+
+    measure_idle(sites, "without workloads", given.seconds, idle)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Site.deploy, sites.values()))
+        list(pool.map(Site.release, sites.values()))
+    for number in range(given.rounds):
+        for column in list(sites)[:: -1 if number % 2 else 1]:
+            release(column, sites[column])
+    measure_idle(sites, "with the example", given.seconds, idle)
+    sites[THIS].replace("fleet.toml", "replicas = 2\n", "replicas = 2\nsurge = 2\n")
+    for _ in range(given.rounds):
+        release(SURGE, sites[THIS])
 
 
 def _table(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Table:
@@ -144,8 +153,7 @@ def _table(title: str, samples: Samples, columns: tuple[str, ...]) -> report.Tab
 def main() -> int:
     """Run the rounds."""
     parser = argparse.ArgumentParser(prog="python -m bench.release_time", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=2, help="clusters of each side")
-    parser.add_argument("--repeats", type=int, default=2, help="releases on each cluster")
+    parser.add_argument("--rounds", type=int, default=3, help="releases of each kind")
     parser.add_argument("--seconds", type=float, default=30, help="for which an idle cluster is watched")
     parser.add_argument("--data", type=Path, help="where the sources are unpacked")
     parser.add_argument("--record", type=Path, help="the Markdown file that receives the results")
@@ -154,12 +162,10 @@ def main() -> int:
     result = report.Report("From `apply` until a change is live: three secured nodes, two replicas")
     times: Samples = defaultdict(list)
     idle: Samples = defaultdict(list)
-    with workspace.directory(given.data, result) as home:
+    with workspace.directory(given.data, result) as home, ExitStack() as stack:
         sources = {LAST_RELEASE: unpack(LAST_RELEASE, home / "released"), THIS: unpack("HEAD", home / "this")}
-        for number in range(given.rounds):
-            for column in list(sources)[:: -1 if number % 2 else 1]:
-                with running_site(sources[column], home / f"{sources[column].parent.name}-{number}") as site:
-                    measure(site, column, given, times, idle)
+        sites = {column: stack.enter_context(running_site(each, each.with_name("notes"))) for column, each in sources.items()}
+        measure(sites, given, times, idle)
     ratios = [median(times["total", each]) / median(times["total", LAST_RELEASE]) for each in (THIS, SURGE)]
     result.facts["method"] = "the phases are read from the cluster's rows; each replica's trial lasts 10 s on both sides"
     result.facts["ratio"] = "{:.2f} of the release's time, and {:.2f} with `surge = 2`; floor 1, goal 0.5".format(*ratios)
