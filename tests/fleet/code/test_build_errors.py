@@ -26,3 +26,9 @@ def test_the_message_names_the_package_and_the_cause(tmp_path, backend, cause):
     with pytest.raises(ToolError) as raised:
         Uv(tmp_path, {}).run(["pip", "install", *options, "driver @ ./driver"])
     assert str(raised.value).startswith("Failed to build `driver") and str(raised.value).endswith(cause)
+
+
+def test_the_traceback_of_a_project_that_cannot_be_built_is_left_out(tmp_path):
+    write_files(tmp_path, {"pyproject.toml": PROJECT, "backend.py": NOISE + "raise ValueError('no folder for the package')"})
+    with pytest.raises(ToolError, match=r"^Failed to build `[^`]+`: ValueError: no folder for the package$"):
+        Uv(tmp_path, {}).run(["build", "--wheel", "--offline", "--no-cache", "--python", sys.executable, "."])

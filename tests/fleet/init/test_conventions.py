@@ -4,8 +4,6 @@ import json
 
 import pytest
 
-from loggos.cli.fleet.init import init
-from tests.fleet.code.projects import write_files
 from tests.fleet.init.test_init import BIND, DJANGO, HOST, drafted
 
 FLASK = {"a.py": "app = Flask('a')", "requirements.txt": "flask"}
@@ -43,21 +41,6 @@ def test_a_script_that_is_more_than_a_command_is_named(tmp_path):
 def test_rq_uses_the_redis_of_the_code(tmp_path, command, needs_address):
     file, _ = drafted(tmp_path, {"Procfile": f"worker: {command}", "a.py": "os.environ.get('REDIS_URL')"})
     assert file["service"]["worker"]["command"] == 'RQ_REDIS_URL="$REDIS_URL" ' * needs_address + command
-
-
-def test_a_missing_server_is_required_in_a_file_of_its_own(tmp_path):
-    init(write_files(tmp_path, FLASK))
-    assert 'requirements = "requirements-fleet.txt"' in (tmp_path / "fleet.toml").read_text()
-    assert (tmp_path / "requirements-fleet.txt").read_text() == "-r requirements.txt\ngunicorn\n"
-    (tmp_path / "fleet.toml").unlink()
-    (tmp_path / "requirements-fleet.txt").write_text("mine")
-    init(tmp_path)
-    assert (tmp_path / "requirements-fleet.txt").read_text() == "mine"
-
-
-def test_a_lock_is_not_bypassed_for_a_missing_server(tmp_path):
-    file, draft = drafted(tmp_path, {**FLASK, "poetry.lock": ""})
-    assert "requirements" not in file["defaults"] and "add gunicorn" in str(draft.warnings)
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ GO = {"go.mod": "module example.org/shop/v2\n\ngo 1.22", "go.sum": ""}
 def test_a_server_in_a_subfolder_is_uploaded_alone(tmp_path):
     file, draft = drafted(tmp_path, within("backend", API | {"requirements.txt": "fastapi"}))
     assert (file["defaults"]["code"], file["service"]["web"]["command"]) == ("backend", f"uvicorn {HOST} app.main:app")
-    assert list(draft.files) == ["backend/requirements-fleet.txt"]
+    assert file["defaults"]["packages"] == ["uvicorn[standard]"] and not draft.files
 
 
 def test_a_workspace_builds_its_frontend_into_its_server(tmp_path):

@@ -235,8 +235,8 @@ def test_committed_static_files_stay_if_their_sources_are_not_built(tmp_path, sc
     ],
 )
 def test_a_server_that_only_developers_install_is_missing(tmp_path, lines, is_missing):
-    _, draft = drafted(tmp_path, {"main.py": API["main.py"], "pyproject.toml": f'[project]\ndependencies = ["fastapi"]\n{lines}'})
-    assert ("name no web server" in str(draft.warnings)) == is_missing
+    file, _ = drafted(tmp_path, {"main.py": API["main.py"], "pyproject.toml": f'[project]\ndependencies = ["fastapi"]\n{lines}'})
+    assert ("packages" in file["defaults"]) == is_missing
 
 
 def test_a_script_that_migrates_before_it_serves_gets_time_for_that(tmp_path):

@@ -35,7 +35,8 @@ class Bundler:
         is_off = packaging.requirements is None
         requirements = Requirements(folder) if is_off else read_requirements(folder, packaging, self.report)
         has_project = not is_off and installs_itself(requirements) and not _is_loggos(Pin("./."), folder)
-        if not (requirements.source or has_project or packaging.python or (not is_off and names_python(requirements))):
+        has_keys = packaging.python or packaging.packages
+        if not (requirements.source or has_project or has_keys or (not is_off and names_python(requirements))):
             if packaging.is_application and not is_off and any(member.name.endswith(".py") for member in members):
                 self.report("Note: the folder lists no requirements, so it runs with the nodes' Python and packages")
             return list(members), ""
@@ -81,6 +82,8 @@ class Bundler:
             raise refusal
         locker = Locker(requirements, target, uv, self.report, keeps_loggos, lock_name(packaging), python.needed)
         lock = locker.lock(is_saved=not self.is_dry_run)
+        if packaging.packages:
+            lock = locker.with_packages(lock, packaging.packages, is_saved=not self.is_dry_run)
         loggos = [pin for pin in lock.pins if _is_loggos(pin, requirements.folder)]
         if not has_node_python:
             if any("/" not in pin.requirement for pin in loggos):
@@ -107,7 +110,7 @@ class Bundler:
                     if pin != own or (packaging.is_application and is_listed):
                         name = local_path(pin, builder.uv.folder) or pin.requirement.partition(" @ ")[0]
                         raise InputError(f"the package {name} cannot be built: {error}") from None
-                    self.report(f"Note: the project itself is not installed, because it cannot be built: {error}")
+                    self.report(f"Note: the project itself is not installed, so it runs from its folder. {error}")
         return tuple(result)
 
 

@@ -14,7 +14,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -59,6 +59,7 @@ class Locker:
     keeps_loggos: bool = False  # whether Loggos is locked like any package, because the node's cannot be used
     name: str = LOCK_NAME  # of the file in which a resolution is kept
     needed_python: tuple[str, ...] = ()  # saved with a resolution, so that the next `apply` chooses the same target
+    overrides: tuple[str, ...] = ()  # for uv
 
     def lock(self, *, is_saved: bool = True) -> Lock:
         """Return the lock. Raises InputError."""
@@ -78,6 +79,45 @@ class Locker:
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             cause = f"it lacks the key {error}" if isinstance(error, KeyError) else str(error).partition("\n")[0]
             raise InputError(f"{source} cannot be read: {cause}; correct it, or write it again with its tool") from None
+
+    def with_packages(self, lock: Lock, packages: Sequence[str], *, is_saved: bool = True) -> Lock:
+        """Return a lock with further packages. Its own pins stay, and the others are kept in a file. Raises InputError."""
+        folder = self.requirements.folder
+        asked = sorted({_name(Pin(line), folder) for line in packages})
+        own = {_name(pin, folder): pin for pin in lock.pins if applies(pin.marker, self.target.markers())}
+        sources = [pin.indexes for pin in own.values() if "/" not in pin.requirement]
+        usual = ((), max(sources, key=sources.count, default=()))
+        # What has a source of its own is not looked up, since the usual index may have a stranger's package of that name.
+        others = [name for name, pin in own.items() if pin.indexes not in usual or "/" in pin.requirement]
+        apart = [name for name in others if name and name not in asked]
+        pinned = [pin for name, pin in own.items() if name and name not in apart]
+        overrides = tuple(f"{name}; python_version < '0'" for name in apart)
+        constraints = (*(re.sub(r"\[.*?\]", "", pin.requirement) for pin in pinned), *overrides)
+        indexes = sorted({index for pin in pinned for index in pin.indexes})
+        locker = replace(
+            self,
+            requirements=Requirements(folder, options=lock.options, constraints=constraints),
+            name=f"{self.name.removesuffix('lock')}with.{'.'.join(asked)[:100]}.lock",
+            overrides=overrides,
+            keeps_loggos=False,
+        )
+
+        def resolve(saved: Sequence[Pin]) -> Lock:
+            self.report(f"Locking {', '.join(packages)} with uv")
+            preferred = {_name(pin, folder): pin for pin in (*saved, *_all_versions(self.requirements))}
+            pins = locker._compile(packages, indexes, [], list(preferred.values()))
+            return Lock(tuple(pin for pin in pins if _name(pin, folder) not in own))
+
+        try:
+            added = locker._saved_or(resolve, packages, indexes, is_saved)
+        except ToolError as error:
+            advice = "correct the key packages, or add them to the project's own requirements"
+            raise InputError(
+                f"{', '.join(packages)} cannot be added to the locked versions: {advice}. uv reports: {error}"
+            ) from None
+        except (ValueError, TypeError) as error:
+            raise InputError(f"{folder / locker.name} cannot be read: {error}; delete it") from None
+        return replace(lock, pins=(*lock.pins, *added.pins))
 
     def _unresolved(self, source: Path, error: ToolError) -> InputError:
         message = f"{source}: the requirements cannot be resolved: {error}"
@@ -109,20 +149,30 @@ class Locker:
             loggos = [pin for pin in wanted if is_loggos(pin.requirement)]
         if not lines:
             return Lock()
-        path = requirements.folder / self.name
+
+        def resolve(saved: Sequence[Pin]) -> Lock:
+            self.report(f"Locking {source.name} with uv")
+            uv_reads_project = source.name == "pyproject.toml" and bool(self._settings().get("sources") or requirements.extras)
+            project = [str(source), *(each.uv_option.replace("--group=", f"--group={source}:") for each in requirements.extras)]
+            given = {_identity(pin): pin.hashes for pin in map(Pin.parse, lines) if pin.hashes}
+            pins = self._compile([] if uv_reads_project else lines, indexes, project if uv_reads_project else [], saved)
+            pins = [pin._replace(hashes=given.get(_identity(pin), pin.hashes)) for pin in pins]
+            return Lock((*pins, *loggos), requirements.options, self.needed_python)
+
+        return self._saved_or(resolve, lines, indexes, is_saved)
+
+    def _saved_or(
+        self, resolve: Callable[[Sequence[Pin]], Lock], lines: Sequence[str], indexes: Sequence[Index], is_saved: bool
+    ) -> Lock:
+        """Return the saved lock if it is up to date, and otherwise what `resolve` makes of its pins."""
+        path = self.requirements.folder / self.name
         text = optional_text(path) or optional_text(path.with_name(LOCK_NAME))
         if re.search("(?m)^<<<<<<< ", text):
             raise InputError(f"{path} has a merge conflict: keep either side, or delete the file")
         saved = Lock.parse(text)
         if path.exists() and text.startswith(self._header(lines, indexes, saved)):
             return saved
-        self.report(f"Locking {source.name} with uv")
-        uv_reads_project = source.name == "pyproject.toml" and bool(self._settings().get("sources") or requirements.extras)
-        project = [str(source), *(extra.uv_option.replace("--group=", f"--group={source}:") for extra in requirements.extras)]
-        given = {_identity(pin): pin.hashes for pin in map(Pin.parse, lines) if pin.hashes}
-        pins = self._compile([] if uv_reads_project else lines, indexes, project if uv_reads_project else [], saved.pins)
-        pins = [pin._replace(hashes=given.get(_identity(pin), pin.hashes)) for pin in pins]
-        lock = Lock((*pins, *loggos), requirements.options, self.needed_python)
+        lock = resolve(saved.pins)
         if is_saved:
             text = f"{self._header(lines, indexes, lock)}\n{lock.text()}"
             with suppress(OSError):  # A folder that is read-only is locked again each time.
@@ -178,7 +228,7 @@ class Locker:
             overrides = [] if self.keeps_loggos else ["loggos; sys_platform == 'never'"]
             command = ["pip", "compile", "--generate-hashes", "--no-header", "--no-annotate", "--emit-index-annotation"]
             command += ["--python", uv.find_python(self.target.python) or sys.executable, *uv.index_options()]
-            command += ["--overrides", _write(Path(scratch, "overrides.txt"), overrides)]
+            command += ["--overrides", _write(Path(scratch, "overrides.txt"), [*overrides, *self.overrides])]
             command += ["-c", _write(Path(scratch, "constraints.txt"), requirements.constraints)]
             command += ["-o", _write(Path(scratch, "lock.txt"), versions), *arguments, "-"]
             try:
@@ -283,6 +333,26 @@ def _as_written(pin: Pin, requirements: str) -> Pin:
         if found := re.search(rf"://([^/\s]*@)?(?={re.escape(place)}([@#]|$))", pin.requirement):
             return pin._replace(requirement=pin.requirement.replace(found[0], f"://{credentials}", 1))
     return pin
+
+
+def _all_versions(requirements: Requirements) -> list[Pin]:
+    """Return the versions in another tool's lock, with those of the groups that are not installed."""
+    if requirements.source is None or requirements.kind not in ("uv.lock", *READERS):
+        return []
+    if requirements.kind == "Pipfile.lock":
+        entries = json.loads(optional_text(requirements.source)).get("develop", {})
+        return [Pin(name + entry.get("version", "")) for name, entry in entries.items()]
+    entries = toml_table(requirements.source).get("package", ())
+    return [Pin(f"{entry['name']}=={entry['version']}") for entry in entries if "version" in entry]
+
+
+def _name(pin: Pin, folder: Path) -> str:
+    """Return the name of a pin's package, or "" if only its build would tell."""
+    if path := local_path(pin, folder):
+        project = toml_table(path / "pyproject.toml", "project") or toml_table(path / "pyproject.toml", "tool", "poetry")
+        return canonicalize_name(path.name.partition("-")[0] if path.suffix == ".whl" else str(project.get("name", "")))
+    found = re.match(r"[\w.-]++(?![:+])", pin.requirement)
+    return canonicalize_name(found[0]) if found else ""
 
 
 def _identity(pin: Pin) -> str:

@@ -45,6 +45,7 @@ class Packaging(NamedTuple):
     is_application: bool = False
     python: str = ""
     requirements: str | None = ""  # FILE or FILE[EXTRA,...], "" to look for one, or None for the node's packages alone
+    packages: tuple[str, ...] = ()  # requirements that are added to the folder's
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,11 @@ _VERSION_VARIABLES: Final = (
     "SETUPTOOLS_SCM_PRETEND_VERSION", "PDM_BUILD_SCM_VERSION", "POETRY_DYNAMIC_VERSIONING_BYPASS", "UV_DYNAMIC_VERSIONING_BYPASS",
 )  # fmt: skip
 _CHATTER: Final = ("Using ", "Resolved ", "warning: Requirements file", "warning: No dependencies found")
+# How `uv pip` and `uv build` report a build that has failed.
+_FAILURE_FIRST: Final = (
+    r"(?s)(?P<failure>Failed to [\w ]*build `[^`]+`).*?\[stderr\]\s*(?P<output>\S.*?)(?:\n\s*(?:hint|help): |\Z)"
+)
+_OUTPUT_FIRST: Final = r"(?s)\s*(?P<output>\S.*)\n[^\n]*(?P<failure>Failed to build `[^`]+`).*The build backend returned an error"
 _CONFLICTING: Final = ("UV_FROZEN", "UV_LOCKED", "UV_PROJECT", "UV_WORKING_DIR", "GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
 
 
@@ -44,13 +49,13 @@ class ToolError(InputError):
 
 def _build_failure(output: str) -> str:
     """Return the package that could not be built, with the one line of its build's output that best says why, or ""."""
-    found = re.search(r"(?s)(Failed to [\w ]*build `[^`]+`).*?\[stderr\]\s*(\S.*?)(?:\n\s*(?:hint|help): |\Z)", output)
+    found = re.search(_FAILURE_FIRST, output) or re.match(_OUTPUT_FIRST, output)
     if found is None:
         return ""
-    lines = [line.strip() for line in found[2].strip().splitlines()]
+    lines = [line.strip() for line in found["output"].strip().splitlines()]
     of_compiler = [line for line in lines if re.search(r"\d: (fatal )?error: ", line)]
     of_python = [line for line in reversed(lines) if re.match(r"(?i)[\w.]*(error|exception): ", line)]
-    return f"{found[1]}: {[*of_compiler, *of_python, lines[-1]][0]}"
+    return f"{found['failure']}: {[*of_compiler, *of_python, lines[-1]][0]}"
 
 
 @dataclass(frozen=True, slots=True)

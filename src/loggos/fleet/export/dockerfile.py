@@ -57,7 +57,10 @@ def dockerfile(folder: Path | None, packaging: Packaging, build: Sequence[str] =
         requirements = Requirements(folder) if is_off else read_requirements(folder.resolve(), packaging, notes.append)
         python = choose_python(requirements, packaging, python, notes.append).minor
         lines = ["COPY --chown=app:app . .", *(f"# {' '.join(note.split())}" for note in notes)]
-        lines += [f"RUN {json.dumps(command)}" for command in _installation(requirements)]  # In this form, no shell reads it.
+        commands = list(_installation(requirements))
+        if packaging.packages:
+            commands.append(("pip", "install", "--no-cache-dir", *packaging.packages))
+        lines += [f"RUN {json.dumps(command)}" for command in commands]  # In this form, no shell reads it.
     text = _BASE.format(python=python, user=USER_ID) + "".join(f"{line}\n" for line in lines) + _END.format(user=USER_ID)
     if build:
         text += "\n# In the fleet, the build command has the workload's secrets. Add those that it needs.\n"

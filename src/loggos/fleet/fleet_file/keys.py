@@ -187,6 +187,7 @@ SHARED_KEYS: Final = key_table(
     Key("spread", "spread", parse_word, shown={"placement": "spread over {}"}),
     *TIMING_KEYS.values(),
     Key("python"),
+    Key("packages"),
     Key("requirements", shown={"requirements": lambda spec: spec.code.lock[:12] if spec.code else ""}),
     Key("stop_signal", "stop_signal", values.parse_signal, heir=Heir.SPARE, export="set STOPSIGNAL in the image"),
     Key("bucket", "bucket", _parse_bucket, heir=Heir.SESSION,

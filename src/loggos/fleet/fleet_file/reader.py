@@ -13,7 +13,7 @@ from typing import Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.applications import Environment
-from loggos.fleet.code.requirements import Packaging
+from loggos.fleet.code.requirements import Packaging, is_loggos
 from loggos.fleet.fleet_file import workload
 from loggos.fleet.fleet_file.application import read_application
 from loggos.fleet.fleet_file.overrides import Choice, environment_names, read_variant
@@ -22,6 +22,7 @@ from loggos.fleet.fleet_file.separation import separated
 from loggos.fleet.fleet_file.values import (
     CPU_MILLI_MAX,
     MEMORY_MIB_MAX,
+    each,
     parse_cpu,
     parse_memory,
     parse_name,
@@ -213,9 +214,10 @@ def _read_source(section: Section, base: Path) -> Source:
 def _with_packaging(source: Source, section: Section, is_application: bool) -> Source:
     python = section.get("python", _parse_python, "")
     requirements = section.get("requirements", _parse_requirements, None) if "requirements" in section else ""
+    packages: tuple[str, ...] = section.get("packages", each(_parse_package), ())
     if source.folder:
-        return Source(source.folder, packaging=Packaging(is_application, python, requirements))
-    for key in ("python", "requirements"):
+        return Source(source.folder, packaging=Packaging(is_application, python, requirements, tuple(sorted(packages))))
+    for key in ("python", "requirements", "packages"):
         if key in section.values:
             raise section.error(key, "has no effect without an uploaded folder: remove it")
     return source
@@ -233,6 +235,18 @@ def _parse_requirements(value: object) -> str | None:
     if not isinstance(value, str):
         raise InputError(f'{shown(value)} is not a file: write a path such as "requirements.txt", or false to install nothing')
     return parse_text(value)
+
+
+def _parse_package(value: object) -> str:
+    from packaging.requirements import InvalidRequirement, Requirement
+
+    try:
+        requirement = Requirement(parse_text(value))
+    except InvalidRequirement:
+        raise InputError(f'{shown(value)} is not a package: write one such as "gunicorn" or "uvicorn[standard]>=0.30"') from None
+    if requirement.url or is_loggos(requirement.name) or requirement.name.endswith((".whl", ".zip", ".tar.gz")):
+        raise InputError(f"{shown(value)} does not come from an index: add it to the project's own requirements")
+    return str(requirement)
 
 
 def _parse_folder(base: Path, value: object) -> Path | None:

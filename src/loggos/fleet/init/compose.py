@@ -17,7 +17,7 @@ from loggos.fleet.code.requirements import Requirements, application_source, dec
 from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
 from loggos.fleet.fleet_file.identity import folder_name
 from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
-from loggos.fleet.init import frameworks, go, heroku, layout, node, settings, storage
+from loggos.fleet.init import frameworks, go, heroku, layout, node, packages, settings, storage
 from loggos.fleet.init.command_lines import adapted, bound_to_port
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
@@ -25,7 +25,6 @@ from loggos.fleet.init.variables import EXAMPLE_FILES, Variable, read_examples, 
 from loggos.fleet.workloads import RELEASE
 
 IMAGE_ARCHIVE: Final = "image.tar"
-_PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
 _START_SCRIPTS: Final = r"((docker-)?entrypoint|boot(strap)?|start(up)?)\.sh"
 _LARGE_PACKAGES: Final = {
     "2GiB": ("torch", "tensorflow", "transformers", "sentence-transformers", "spacy"),
@@ -72,8 +71,8 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
 
 
 def _memory(project: Project) -> str:
-    for size, packages in _LARGE_PACKAGES.items():
-        if project.requires(*packages) or project.mentions(rf"^import ({'|'.join(packages)})\b"):
+    for size, names in _LARGE_PACKAGES.items():
+        if project.requires(*names) or project.mentions(rf"^import ({'|'.join(names)})\b"):
             return size
     return "512MiB"
 
@@ -110,10 +109,10 @@ def _add_extras(draft: Draft, project: Project) -> None:
         return
     file = Path(os.path.relpath(source, project.folder.resolve())).as_posix()
     names = sorted({extra.name for extra in declared_extras(project.folder)} - {"dev", "test", "tests", "docs", "lint"})
-    if chosen := ",".join(name for name in names if name in _PRODUCTION_EXTRAS):
+    if chosen := ",".join(name for name in names if name in packages.PRODUCTION_EXTRAS):
         draft.put("defaults", "requirements", f"{file}[{chosen}]", "with these extras or dependency groups")
         draft.guesses.append(f"Production needs these optional requirements of pyproject.toml: {chosen}.")
-    if others := ", ".join(name for name in names if name not in _PRODUCTION_EXTRAS):
+    if others := ", ".join(name for name in names if name not in packages.PRODUCTION_EXTRAS):
         draft.guesses.append(f'These extras or groups are not needed: {others}. Add one with `requirements = "{file}[NAME]"`.')
 
 
@@ -235,6 +234,7 @@ def _add_web(draft: Draft, project: Project, command: str, *, is_bound: bool) ->
     if re.search(r" migrate\b| db upgrade\b|\balembic upgrade\b", f"{command}\n{scripts}"):
         draft.warnings.append(f"Each replica of {WEB} runs the migrations. Move them to `release` before you add replicas.")
     if project.language == "python":
+        packages.require_servers(draft, project, command)
         _add_workers(draft, project, command)
 
 

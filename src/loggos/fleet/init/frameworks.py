@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from loggos.fleet.code.requirements import application_source
-from loggos.fleet.init import node
+from loggos.fleet.init import node, packages
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.ports import SERVES, listening
 from loggos.fleet.init.project import Project, module_name
@@ -18,10 +18,7 @@ from loggos.fleet.workloads import RELEASE
 _WSGI_SERVERS: Final = {"gunicorn": "gunicorn", "waitress": "waitress-serve"}
 _ASGI_SERVERS: Final = {
     "uvicorn": "uvicorn",
-    "fastapi[standard]": "uvicorn",
-    "fastapi[all]": "uvicorn",
-    "fastapi[standard-no-fastapi-cloud-cli]": "uvicorn",
-    "litestar[standard]": "uvicorn",
+    **dict.fromkeys(packages.WITH_UVICORN, "uvicorn"),
     "daphne": "daphne",
     "channels[daphne]": "daphne",
     "hypercorn": "hypercorn",
@@ -38,21 +35,39 @@ _DATA_APPLICATIONS: Final = {
     "Panel": (r"\.servable\(", "panel serve {} --address $LOGGOS_HOST --port $PORT --allow-websocket-origin '*'"),
     "Shiny": (r"^from shiny\b", "shiny run {} --host $LOGGOS_HOST --port $PORT"),
 }
-_SERVER_REQUIREMENTS: Final = "requirements-fleet.txt"
+_INSTRUCTIONS: Final = ("Dockerfile*", "*compose.y*ml", "Makefile", "[Jj]ustfile", "*.sh", "README.md", "README.rst", "app.json")
 
 
 def manage_command(project: Project) -> str:
     """Return the command that runs Django's manage.py, or "" for another kind of project."""
-    return (path := _manage_path(project)) and f"python {shlex.quote(path)}"
+    if enter := _enter_django(project):
+        return f"{enter}python manage.py"
+    return (path := manage_path(project)) and f"python {shlex.quote(path)}"
 
 
-def _manage_path(project: Project) -> str:
+def _enter_django(project: Project) -> str:
+    """Return the step that enters the folder of manage.py, or "" if the project runs from its own. Relative paths start there."""
+    folder = posixpath.dirname(manage_path(project))
+    if not folder:
+        return ""
+    if procfile := project.text("Procfile"):
+        is_entered = bool(re.search(rf"(?m)^web *:.*(\bcd|--chdir)[ =](\./)?{re.escape(folder)}/?(?![^\s;&])", procfile))
+    else:
+        entries = project.search(r"get_[aw]sgi_application\(|\bCelery\(")
+        is_inside = all(path.startswith(f"{folder}/") for path, _ in entries)
+        is_called_from_above = re.search(rf"(?<![\w/-])(\./)?{re.escape(folder)}/manage\.py \w", project.texts(*_INSTRUCTIONS))
+        is_entered = is_inside and not is_called_from_above
+    return f"cd {shlex.quote(folder)} && " if is_entered else ""
+
+
+def manage_path(project: Project) -> str:
+    """Return the path of Django's manage.py, or ""."""
     return next((path for path, _ in project.search("django") if posixpath.basename(path) == "manage.py"), "")
 
 
 def django_root(project: Project) -> str:
     """Return the folder from which Django imports the project, if that is not the project's own."""
-    return posixpath.dirname(_manage_path(project)) or "src"
+    return posixpath.dirname(manage_path(project)) or "src"
 
 
 def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
@@ -60,14 +75,15 @@ def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
     commands = _django(draft, project, django_root(project)) if manage_command(project) else _other_web(draft, project)
     commands = commands or _data_application(draft, project)
     root = str(draft.get("defaults.env", "PYTHONPATH")) or django_root(project)
+    enter = _enter_django(project)
     for path, found in project.search(_INSTANCE.format("Celery")):
-        celery = f"celery --app {module_name(path, root)}:{found[1]}"
+        celery = f"{enter}celery --app {module_name(path, root)}:{found[1]}"
         commands["worker"] = f"{celery} worker"
         if any(project.search("(?i)beat_schedule|add_periodic_task")):
             commands["beat"] = f"{celery} beat"
         draft.guesses.append(f"{path} has the Celery application.")
         break
-    if commands and any(path.startswith(f"{root}/") for path in project.modules):
+    if commands and not enter and any(path.startswith(f"{root}/") for path in project.modules):
         draft.add_variable("PYTHONPATH", root, "where the project's modules are")
     if not commands and project.scripts:
         script, *others = project.scripts
@@ -87,12 +103,11 @@ def _data_application(draft: Draft, project: Project) -> dict[str, str]:
     for name, (pattern, template) in _DATA_APPLICATIONS.items():
         is_imported = project.mentions(rf"^(import|from) {name.lower()}\b")
         if is_imported and (path := _likeliest(each for each, _ in project.search(pattern))):
-            if not project.requires(name.lower()):  # Their own hosting services install them.
-                _missing_server(draft, project, name.lower())
+            packages.require(draft, project, name.lower())  # Their own hosting services install them.
             draft.guesses.append(f"{path} is a {name} application.")
             if name == "Dash" and (server := re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path])):
                 root = _import_root(draft, project, path)
-                program = _server(project, _WSGI_SERVERS) or _missing_server(draft, project, "gunicorn")
+                program = _server(project, _WSGI_SERVERS) or "gunicorn"
                 return {WEB: f"{program} {module_name(path, root)}:{server[1]}"}
             command = template.format(shlex.quote(path))
             is_fixed = template.endswith("python {}") and re.search(r"port *= *\d", project.modules[path])
@@ -141,24 +156,6 @@ def _server(project: Project, servers: dict[str, str]) -> str:
     return next((command for package, command in servers.items() if project.requires(package)), "")
 
 
-def _missing_server(draft: Draft, project: Project, server: str) -> str:
-    """Require a server besides the project's requirements. Only its own tool can add one to a lock."""
-    package = "uvicorn[standard]" if server == "uvicorn" else server  # The extra provides WebSockets.
-    source = application_source(project.folder.resolve())
-    if source is None:
-        draft.warnings.append(f"The project lists no requirements: add {package} and the others to a requirements.txt.")
-        return server
-    if source.suffix != ".txt":
-        draft.warnings.append(f"The requirements name no web server: add {package} to them before you apply.")
-        return server
-    name = source.relative_to(project.folder.resolve()).as_posix()
-    if not project.has(_SERVER_REQUIREMENTS):
-        draft.files[_SERVER_REQUIREMENTS] = draft.files.get(_SERVER_REQUIREMENTS, f"-r {name}\n") + f"{package}\n"
-    draft.put("defaults", "requirements", _SERVER_REQUIREMENTS, f"{name} and {package}")
-    draft.guesses.append(f"{name} names no web server, so {_SERVER_REQUIREMENTS} adds {package}.")
-    return server
-
-
 def _socket_options(project: Project) -> str:
     """Return gunicorn's options for Flask with WebSockets, each of which would occupy a synchronous worker."""
     if not any(project.search(r"\b(SocketIO|Sock)\(")):
@@ -173,10 +170,10 @@ def _django(draft: Draft, project: Project, root: str) -> dict[str, str]:
     entries = {found[1]: path for path, found in reversed(list(project.search(r"get_([aw]sgi)_application\(")))}
     asgi_server = _server(project, _ASGI_SERVERS) if "asgi" in entries else ""
     if "asgi" in entries and not asgi_server and any(project.search(r"\bProtocolTypeRouter\(")):  # Channels
-        asgi_server = _missing_server(draft, project, "daphne")
+        asgi_server = "daphne"
     if path := entries.get("asgi" if asgi_server else "wsgi"):
-        server = asgi_server or _server(project, _WSGI_SERVERS) or _missing_server(draft, project, "gunicorn")
-        commands[WEB] = f"{server} {module_name(path, root)}:application"
+        server = asgi_server or _server(project, _WSGI_SERVERS) or "gunicorn"
+        commands[WEB] = f"{_enter_django(project)}{server} {module_name(path, root)}:application"
         draft.guesses.append(f"This is a Django project. {path} serves it, and each release runs its migrations.")
     return commands
 
@@ -189,7 +186,7 @@ def _other_web(draft: Draft, project: Project) -> dict[str, str]:
         instances = list(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}")))
         instances.sort(key=lambda each: (each[1][1] != "app", not _ENTRY.search(each[0])))
         for path, found in instances or project.search(rf"^def ({_FACTORIES})\("):
-            server = _server(project, servers) or _missing_server(draft, project, usual)
+            server = _server(project, servers) or usual
             server += _socket_options(project) if server == "gunicorn" else ""
             folder = _working_folder(project, path)
             target = f"{module_name(path, folder or _import_root(draft, project, path))}:{found[1]}"
@@ -268,4 +265,4 @@ def add_static_files(draft: Draft, project: Project) -> None:
             draft.append_command("build", f"{manage_command(project)} compress --force")
             draft.guesses.append("The build runs django-compressor, because COMPRESS_OFFLINE is set.")
     else:
-        draft.warnings.append("Django's settings have no STATIC_ROOT, so no static files are collected.")
+        draft.guesses.append("Django's settings have no STATIC_ROOT, so no static files are collected.")

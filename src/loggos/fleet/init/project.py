@@ -17,10 +17,11 @@ from loggos.lib.tabular.text import read_small_text
 Language = Literal["python", "node", "go"]
 MODULES_MAX: Final = 2_000  # that are searched, from the top down; entry points and settings are near the top
 MODULE_BYTES_MAX: Final = 256 << 10  # A larger one is generated.
+SETTINGS_MODULE: Final = "fleet_settings"  # that `init` writes for Django
 _SOURCES: Final = {"python": r".*\.py", "node": r".*\.([cm]?[jt]sx?|vue|svelte|astro|prisma)|bin/www", "go": r".*\.go"}
 _NOT_DEPLOYED: Final = re.compile(
     r"(^|/)(_*tests?_*|spec|e2e|cypress|docs?|_?examples?|migrations|vendor|\.\w+)/"
-    r"|(^|/)(test_\w*|tests|conftest)\.py|_test\.go|\.(test|spec|min|d)\.\w+$|(playwright|cypress|jest)\.config"
+    rf"|(^|/)(test_\w*|tests|conftest|{SETTINGS_MODULE})\.py|_test\.go|\.(test|spec|min|d)\.\w+$|(playwright|cypress|jest)\.config"
 )
 _BROWSER_CODE: Final = re.compile(r"(^|/)(public|static|dist|build)/")
 _NOT_INSTALLED: Final = re.compile(  # the arrays and tables of TOML with requirements for development
@@ -118,16 +119,22 @@ class Project:
     def _requirements(self) -> str:
         if self.language == "go":
             return self.text("go.mod")
-        return "\n".join(_NOT_INSTALLED.sub("", self.texts(pattern)) for pattern in _REQUIREMENT_FILES).replace("_", "-")
+        return "\n".join(_NOT_INSTALLED.sub("", self.texts(pattern)) for pattern in _REQUIREMENT_FILES)
 
     def requires(self, *packages: str) -> bool:
         """Return whether a list of requirements names one of the packages."""
         if self.language == "node":
             return any(name in self.package_table(key) for name in packages for key in ("dependencies", "devDependencies"))
-        names = "|".join(map(re.escape, packages))
         if self.language == "go":
+            names = "|".join(map(re.escape, packages))
             return re.search(rf"(?m)/({names})(/v\d+)? v\S+$", self._requirements) is not None
-        return re.search(rf"""(?im)^(?:[^#\n]*["'])?[ \t]*({names})(?![\w.-])""", self._requirements) is not None
+        return lists(self._requirements, *packages)
+
+
+def lists(text: str, *packages: str) -> bool:
+    """Return whether the text of some Python requirements names one of the packages."""
+    names = "|".join(map(re.escape, packages))
+    return re.search(rf"""(?im)^(?:[^#\n]*["'])?[ \t]*({names})(?![\w.-])""", text.replace("_", "-")) is not None
 
 
 def module_name(path: str, root: str = "src") -> str:

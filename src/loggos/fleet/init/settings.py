@@ -6,6 +6,7 @@ import json
 import re
 from typing import Final
 
+from loggos.fleet.init import static_files
 from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.frameworks import django_root, manage_command
 from loggos.fleet.init.project import Project, module_name
@@ -57,6 +58,7 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
     if manage_command(project):
         _check_django(draft, project, variables)
+        static_files.serve(draft, project)
 
 
 def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | None:
@@ -103,8 +105,6 @@ def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]
         draft.warnings.append(f"{path} has `{found[0]}`. Turn debug mode off for a public site: it shows code and settings.")
     for path, _ in settings(r"^SECURE_SSL_REDIRECT *= *True")[:1]:
         draft.warnings.append(f"{path} redirects every request to HTTPS, so [proxy] needs a certificate.")
-    if not project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static"):
-        draft.warnings.append("Nothing seems to serve Django's static files: add WhiteNoise to the requirements and MIDDLEWARE.")
     lists = settings(r"^ALLOWED_HOSTS\b[^=\n]*= *\[([^\]]*)\]")
     allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
     allowed = allowed or ([".localhost"] if debugging else [])  # as Django does

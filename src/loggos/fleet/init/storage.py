@@ -7,6 +7,7 @@ import re
 import shlex
 from typing import Final
 
+from loggos.fleet.init import packages
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import FOR_DEVELOPERS, Variable
@@ -15,6 +16,8 @@ _POSTGRES_DRIVERS: Final = (
     "psycopg", "psycopg2", "psycopg2-binary", "asyncpg", "pg8000", "pg", "postgres", "pg-promise", "pq", "pgx", "pgdriver",
     "django-heroku", "django-on-heroku",
 )  # fmt: skip
+_PYTHON_DRIVERS: Final = {"psycopg2": "psycopg2-binary", "psycopg": "psycopg[binary]", "asyncpg": "asyncpg", "pg8000": "pg8000"}
+_SQLALCHEMY: Final = ("sqlalchemy", "sqlmodel", "flask-sqlalchemy")
 _OTHER_DATABASES: Final = {
     "MySQL": ("mysqlclient", "pymysql", "mysql-connector-python", "aiomysql", "mariadb", "mysql", "mysql2"),
     "MongoDB": ("pymongo", "motor", "beanie", "mongoengine", "flask-pymongo", "mongoose", "mongodb", "mongo-driver"),
@@ -63,6 +66,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         if any("ASYNC" in url for url in urls) and project.requires("asyncpg"):
             plain = "postgresql" if project.requires("psycopg2", "psycopg2-binary") else "postgresql+psycopg"
             schemes = {url: "postgresql+asyncpg" if "ASYNC" in url else plain for url in urls}
+        if project.language == "python" and not draft.get("defaults", "image"):
+            schemes = _with_driver(draft, project, schemes)
         _add_postgres(draft, project, name, schemes, parts if "HOST" in parts.values() else {})
         if not _choose_engine(draft, project, variables) and sqlite and not urls:
             draft.warnings.append(f"{sqlite} can also use SQLite, whose data each restart LOSES. Check that it takes PostgreSQL.")
@@ -99,7 +104,7 @@ def _scheme(project: Project, example: str) -> str:
         return "postgres"  # The code repairs Heroku's URLs, in a way that spoils or misses any other.
     if rewrites:
         return "postgresql"
-    if project.requires("sqlalchemy", "sqlmodel", "flask-sqlalchemy"):
+    if project.requires(*_SQLALCHEMY):
         if named := re.match(r"postgresql\+\w+", example):
             return named[0]
         if project.requires("asyncpg") and project.mentions("create_async_engine|AsyncEngine"):
@@ -108,6 +113,23 @@ def _scheme(project: Project, example: str) -> str:
         return "postgresql+psycopg" if is_third else "postgresql"
     is_short = example.startswith("postgres:") or project.mentions(r"""["']postgres://""") or project.requires("tortoise-orm")
     return "postgres" if is_short or project.language == "go" else "postgresql"
+
+
+def _with_driver(draft: Draft, project: Project, schemes: dict[str, str]) -> dict[str, str]:
+    """Add the drivers that production lacks, and return the schemes with which SQLAlchemy takes them."""
+    named = [scheme.partition("+")[2] for scheme in schemes.values()]
+    if not any(named):
+        if packages.is_installed(project, *_POSTGRES_DRIVERS):
+            return schemes
+        named = [found[1] for _, found in project.search(rf"(?:^import |^from |postgres\w*\+)({'|'.join(_PYTHON_DRIVERS)})\b")]
+    if not any(named) and project.requires(*_SQLALCHEMY, "django", "peewee", "tortoise-orm"):
+        is_async = project.requires("tortoise-orm") or project.mentions("create_async_engine")
+        named = ["asyncpg" if is_async else "psycopg" if project.requires("psycopg") else "psycopg2"]
+        if project.requires(*_SQLALCHEMY):  # Its default driver depends on its version.
+            schemes = {url: f"{scheme}+{named[0]}" if scheme == "postgresql" else scheme for url, scheme in schemes.items()}
+    for driver in sorted(_PYTHON_DRIVERS.keys() & set(named)):
+        packages.require(draft, project, _PYTHON_DRIVERS[driver], driver)
+    return schemes
 
 
 def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, str], parts: dict[str, str]) -> None:

@@ -1,0 +1,76 @@
+"""Adds the Python packages that a project's commands need, and that it does not install in production."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from loggos.base.errors import InputError
+from loggos.fleet.code.extras import SOURCES_WITH_EXTRAS
+from loggos.fleet.code.requirements import (
+    Packaging,
+    application_source,
+    declared_dependencies,
+    declared_extras,
+    read_requirements,
+    toml_table,
+)
+from loggos.fleet.init.draft import Draft
+from loggos.fleet.init.project import Project, lists
+
+PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
+WITH_UVICORN: Final = ("fastapi[standard]", "fastapi[all]", "fastapi[standard-no-fastapi-cloud-cli]", "litestar[standard]")
+# By program: the requirement to add, and the others that provide it.
+_SERVERS: Final = {
+    "gunicorn": ("gunicorn",),
+    "uvicorn": ("uvicorn[standard]", "uvicorn", "uvicorn-worker", *WITH_UVICORN),  # The extra provides WebSockets.
+    "daphne": ("daphne", "channels[daphne]"),
+    "hypercorn": ("hypercorn", "quart"),
+    "granian": ("granian",),
+    "waitress-serve": ("waitress",),
+    "streamlit": ("streamlit",),
+}
+
+
+def is_installed(project: Project, *packages: str) -> bool:
+    """Return whether the requirements for production name one of the packages."""
+    folder = project.folder.resolve()
+    source = application_source(folder)
+    if source and source.suffix == ".txt":
+        try:
+            return lists("\n".join(read_requirements(folder, Packaging(is_application=True), lambda _: None).packages), *packages)
+        except InputError:  # `apply` reports that.
+            return project.requires(*packages)
+    if source is None or source.name not in SOURCES_WITH_EXTRAS:
+        return project.requires(*packages)
+    poetry = toml_table(folder / "pyproject.toml", "tool", "poetry", "dependencies")
+    lines = declared_dependencies(folder)
+    for name, entry in poetry.items():
+        options = entry if isinstance(entry, dict) else {}
+        lines += [] if options.get("optional") else [name, *(f"{name}[{extra}]" for extra in options.get("extras", ()))]
+    if not (lines or poetry):  # Only the build backend knows them.
+        return project.requires(*packages)
+    lines += [line for each in declared_extras(folder) if each.name in PRODUCTION_EXTRAS for line in (*each.lines, *each.poetry)]
+    return lists("\n".join(lines), *packages)
+
+
+def require(draft: Draft, project: Project, package: str, *alternatives: str) -> None:
+    """Add a package to the key `packages`, unless production has it or one of the alternatives."""
+    added = draft.get("defaults", "packages") or []
+    assert isinstance(added, list)
+    if package in added or is_installed(project, package, *alternatives):
+        return
+    if application_source(project.folder.resolve()):
+        draft.put("defaults", "packages", [*added, package], "installed besides the project's requirements")
+        draft.guesses.append(f"The requirements for production do not name {package}, so `packages` adds it.")
+    elif (
+        warning := f"The project lists no requirements: add {package} and the others to a requirements.txt."
+    ) not in draft.warnings:
+        draft.warnings.append(warning)
+
+
+def require_servers(draft: Draft, project: Project, command: str) -> None:
+    """Add the servers that a command starts."""
+    for program, packages in _SERVERS.items():
+        if re.search(rf"(?<![\w./-]){program}(\s|\.workers\.)", command):
+            require(draft, project, *packages)
