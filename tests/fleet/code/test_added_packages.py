@@ -1,4 +1,4 @@
-"""The key `packages` adds to whatever a project locks."""
+"""The key `packages` adds to whatever a project locks, also to a lock that lags behind the project's version."""
 
 import pytest
 
@@ -74,3 +74,14 @@ def test_only_packages_of_an_index_are_accepted(machines, package):
 
 def test_an_exported_image_has_the_packages(tmp_path):
     assert '"server>1"]' in dockerfile(tmp_path, Packaging(packages=("server>1",)))
+
+
+@pytest.mark.slow
+def test_a_lock_from_before_the_projects_last_version_is_used(machines):
+    machines.publish("tiny", "1.0")
+    uv_lock(machines, {"pyproject.toml": PROJECT})
+    later = PROJECT.replace('version = "1"', 'version = "2"')
+    assert machines.run(machines.pack({"pyproject.toml": later}), "tiny") == ["1.0"]
+    assert "only its direct dependencies were checked" in str(machines.lines)
+    with pytest.raises(InputError, match="out of date"):
+        machines.pack({"pyproject.toml": later.replace("tiny<2", "tiny>=2")})

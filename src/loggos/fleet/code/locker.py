@@ -40,6 +40,7 @@ from loggos.fleet.code.requirements import PROJECT_FILES, Requirements, is_loggo
 from loggos.fleet.code.tool import ToolError, Uv
 
 _HEADER: Final = "# Written by Loggos. Commit this file, and delete it to get newer versions. Inputs: "
+_OTHER_VERSION: Final = r"Package `[^`]+` has version `[^`]+`, but the lockfile records"  # as after a release of the project
 
 
 class PythonTooOldError(InputError):
@@ -277,7 +278,9 @@ class Locker:
             try:
                 self.uv.run([*check, *self.uv.index_options()])
             except ToolError as error:
-                raise InputError(f"{path} is out of date, or cannot be checked: run `uv lock`. uv reports: {error}") from None
+                if not re.search(_OTHER_VERSION, error.output):
+                    raise InputError(f"{path} is out of date, or cannot be checked: run `uv lock`. uv reports: {error}") from None
+                self.report("Note: uv.lock has another version of the project, so only its direct dependencies were checked")
 
     def _with_hashes(self, pins: Sequence[Pin]) -> Iterator[Pin]:
         """Add the hashes that a lock lacks, as it does for a folder of wheels and for an index that publishes none."""

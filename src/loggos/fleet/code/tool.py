@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -34,6 +35,7 @@ _FAILURE_FIRST: Final = (
     r"(?s)(?P<failure>Failed to [\w ]*build `[^`]+`).*?\[stderr\]\s*(?P<output>\S.*?)(?:\n\s*(?:hint|help): |\Z)"
 )
 _OUTPUT_FIRST: Final = r"(?s)\s*(?P<output>\S.*)\n[^\n]*(?P<failure>Failed to build `[^`]+`).*The build backend returned an error"
+_NEEDS_OLD_SETUPTOOLS: Final = r"(cannot import name '\w+' from|No module named) '(setuptools|pkg_resources)\b"
 _CONFLICTING: Final = ("UV_FROZEN", "UV_LOCKED", "UV_PROJECT", "UV_WORKING_DIR", "GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
 
 
@@ -111,12 +113,26 @@ class Uv:
             text = "\n".join([*lock.options, *(pin.line() for pin in pins)])
             uv = self.with_variables_of(text)
             try:
-                uv.with_indexes(indexes).run([*command, *project], text)
+                uv.with_indexes(indexes)._install([*command, *project], text)
             except ToolError as error:
                 if "The build backend returned an error" in error.output and not project:
                     raise
                 try:
                     uv.run([*command, "--index-strategy=unsafe-best-match"], text)
+                except ToolError:
+                    raise error from None
+
+    def _install(self, command: Sequence[str], text: str) -> None:
+        """Run an installation. Old source distributions import parts that setuptools has dropped, and no lock pins that."""
+        try:
+            self.run(command, text)
+        except ToolError as error:
+            if not re.search(_NEEDS_OLD_SETUPTOOLS, error.output):
+                raise
+            with tempfile.TemporaryDirectory(prefix="loggos-build-") as scratch:
+                Path(scratch, "constraints.txt").write_text("setuptools<70\n", encoding="utf-8")
+                try:
+                    self.run([*command, "--build-constraints", str(Path(scratch, "constraints.txt"))], text)
                 except ToolError:
                     raise error from None
 
