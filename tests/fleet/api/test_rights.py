@@ -235,7 +235,7 @@ def test_an_application_needs_the_right_on_its_whole_prefix(secured):
     with add_user(secured, "partial", "submit", "notes.web") as api:
         assert not api.call("app.list")["applications"]
         for route in ("app.show", "app.revert", "app.stop"):
-            assert "fleet notes. --op" in refusal(api, route, application="notes")
+            assert "application notes --op" in refusal(api, route, application="notes")
         refusal(api, "fleet.apply", specs=[web])
         refusal(api, "secret.set", name="notes.webhook", value=b"2")
         refusal(api, "secret.remove", name="notes.webhook")

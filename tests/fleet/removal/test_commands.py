@@ -167,6 +167,7 @@ def test_a_deployer_destroys_its_preview_with_the_bucket(secured, tmp_path):
     ci = ci_user(secured, "previewer", tmp_path, "fleet blog-preview --op deploy")
     assert "migrated" in ci("fleet apply --preview pr-1", BLOG)
     assert "/blog-preview-pr-1." in root_of(secured)
+    secured.cli("fleet", "exec", "blog-preview-pr-1.web", "--", "true")  # which leaves the bucket the preview's own
     assert "blog-preview-pr-1: removed" in ci("fleet destroy blog-preview-pr-1 --confirm blog-preview-pr-1")
     assert "blog" not in root_of(secured)
 
@@ -181,9 +182,10 @@ def test_a_preview_does_not_get_another_s_bucket_with_its_name(secured, tmp_path
     assert "`loggos grant taker application owner --op logs`" in ci("fleet logs owner", code=1)
     secured.cli("fleet", "stop", "owner")
     assert "`loggos fleet start owner`" in secured.cli("secret", "set", "KEY", "--app", "owner", "--generate").stdout
-    assert f"/{bucket}" in secured.cli("fleet", "destroy", "owner", "--confirm", "owner").stdout
-    assert bucket not in root_of(secured)
     ci("fleet destroy news-preview-a --confirm news-preview-a")
+    assert bucket in root_of(secured)
+    secured.cli("fleet", "destroy", "owner", "--confirm", "owner")
+    assert bucket not in root_of(secured)
 
 
 def test_only_an_application_s_own_bucket_and_certificate_go(secured):
