@@ -96,7 +96,7 @@ class Rollout:
         return self.revisions.index(revision) if revision in self.revisions else 0
 
     def allowed(self, seen: int, candidates: list[Upstream]) -> list[Upstream]:
-        """Count the request of a visitor who has seen the revision `seen`, and return the candidates that it should go to."""
+        """Count the request of a visitor whose cookie names the revision `seen`, and return its candidates."""
         rank = self.rank(seen)
         top = max((self.rank(each.revision) for each in candidates), default=0)
         latest = [each for each in candidates if self.rank(each.revision) == top]

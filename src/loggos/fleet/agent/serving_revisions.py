@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from loggos.fleet.tables import FleetTables
 
 ASSETS_MS: Final = 24 * 3_600_000  # after a release's end, within which a replica that starts gets its assets
-DISK_SHARE: Final = 10  # they may take one part in so many of a replica's `disk`
+DISK_SHARE: Final = 10  # the assets may take a replica's `disk` divided by this
 
 
 def serving_revisions(tables: FleetTables, workload: Workload) -> dict[int, int]:

@@ -23,7 +23,7 @@ class Choice(Record, frozen=True):
 
 
 class Maintenance(Record, frozen=True):
-    """Who has turned an application's maintenance mode on, and when."""
+    """The user who enabled an application's maintenance mode, and the time."""
 
     user: str
     wall_ms: int
