@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.agent.messages import AgentMessages, AgentUnreachableError
 from loggos.fleet.api.logs import ENDED_OUTPUT_WAIT_MS, LogApi, ReadLogs
 from loggos.fleet.table_rows import Cause, Run, RunState
 from loggos.fleet.workloads import SecretRef
@@ -46,3 +46,20 @@ def test_the_output_of_a_task_that_has_just_exited_outlasts_a_restart_of_its_age
 def test_an_unknown_queue_or_secret_is_refused_with_its_key(fields, key):
     (refusal,) = call(World(), submitter("alice"), "fleet.apply", specs=(service(**fields),)).refusals
     assert (refusal.name, refusal.key) == ("api", key) and refusal.reason.startswith("there is no ")
+
+
+def test_a_defect_in_the_answer_to_another_agent_is_passed_on_and_does_not_end_this_one():
+    async def defective(_):
+        return {}["odd"]
+
+    async def run():
+        async with asyncio.TaskGroup() as group:  # like the agent, it ends if one of its tasks raises
+            spawner = SimpleNamespace(spawn=lambda work, _: group.create_task(work))
+            env = SimpleNamespace(loop=asyncio.get_running_loop(), spawner=spawner, entropy=SimpleNamespace(below=lambda _: 1))
+            log = SimpleNamespace(subscribe=lambda *_: None, send_to_peer=lambda node, _, sent: own.on_peer_message(node, sent))
+            own = AgentMessages(env, log)
+            own.answer("try", bool, defective)
+            with pytest.raises(AgentUnreachableError, match="KeyError"):
+                await own.ask(1, "try", True, str, 60)
+
+    asyncio.run(run())

@@ -125,6 +125,14 @@ def test_an_agent_that_was_frozen_erases_no_logs_of_a_later_application(tmp_path
     assert erased == ["shop"] and not world.machine.destructions
 
 
+def test_a_defect_in_a_step_is_its_failure_and_does_not_end_the_agent(tmp_path):
+    world = destroying()
+    work_until_idle(world, tmp_path, Files(), erase=lambda _: {}["odd"])
+    assert "KeyError" in world.machine.destructions["shop"].failure
+    work_until_idle(world, tmp_path, Files(), times=2)
+    assert not world.machine.destructions
+
+
 def test_an_agent_deletes_its_copies_of_the_databases_authorities(tmp_path):
     world = destroying()
     names = [authority_file(each) for each in ("shop-staging.db", "shop", "shop.db")]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -18,6 +19,8 @@ MESSAGE_BYTES_MAX: Final = 256 << 10  # they share the connections between nodes
 HANDLERS_RUNNING_MAX: Final = 256  # further requests are refused, which bounds the memory of slow handlers
 Request = TypeVar("Request")
 Reply = TypeVar("Reply")
+
+logger = logging.getLogger("loggos.fleet")
 
 
 class AgentUnreachableError(LoggosError):
@@ -51,7 +54,7 @@ class AgentMessages(BaseLogListener):
         log.subscribe(FLEET, self)
 
     def answer(self, name: str, request: type[Request], handler: Callable[[Request], Awaitable[Any]]) -> None:
-        """Answer the requests of this name. A LoggosError or OSError of `handler` is passed on to the agent that asked."""
+        """Answer the requests of this name. An exception of `handler` is passed on to the agent that asked."""
         self._handlers[name] = request, handler
 
     async def ask(self, node: int, name: str, request: object, reply: type[Reply], timeout_s: float) -> Reply:
@@ -94,6 +97,9 @@ class AgentMessages(BaseLogListener):
             self._send(sender, _Answer(question.id, await self._reply_to(question)))
         except (LoggosError, OSError, msgspec.MsgspecError) as error:
             self._send(sender, _Answer(question.id, b"", str(error) or type(error).__name__))
+        except Exception as error:  # a task that raises would stop the agent, and again when the request is repeated
+            logger.exception("the answer to the request %s has failed", question.name)
+            self._send(sender, _Answer(question.id, b"", f"its agent raised {type(error).__name__}: see its `node.log`"))
         finally:
             self._running -= 1
 

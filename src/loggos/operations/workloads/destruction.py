@@ -156,11 +156,12 @@ class Destroyer:
                 await _await_absence(partial(self._is_on_node, row), "its logs or caches are")
         except _NotDueError:
             return False
-        except (LoggosError, CommandRejectedError, OSError) as error:
-            failure = clipped(f"node {agent.config.id}: {error}")
+        except Exception as error:  # the row stays, so a task that raises would stop the agent after every start
+            is_known = isinstance(error, LoggosError | CommandRejectedError | OSError)
+            failure = clipped(f"node {agent.config.id}: {error if is_known else f'its agent raised {type(error).__name__}'}")
             if failure == row.failure:
                 return False
-            logger.warning("the removal of %s has not finished, and will be tried again: %s", row.name, error)
+            logger.warning("the removal of %s will be tried again: %s", row.name, error, exc_info=not is_known)
         outcome = await agent.propose(ReportDestruction(row.name, row.term, node, failure))
         is_reported = outcome is not None and outcome.is_done
         if is_reported and node == SHARED and not failure:
