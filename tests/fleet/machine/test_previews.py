@@ -11,7 +11,7 @@ from loggos.fleet.spec_levels import RELEASES_LEVEL
 from loggos.fleet.workloads import SecretRef, VolumeSpec
 from loggos.operations.problems.workloads import removal_problems
 from tests.fleet.machine.test_releases import Shop
-from tests.fleet.machine.world import WALL_MS, service
+from tests.fleet.machine.world import service
 
 NAME = "shop-preview-a"
 PREVIEW = Environment("shop", "preview", "a", "shop-preview", lifetime_ms=3_600_000)
@@ -70,17 +70,20 @@ def test_a_wrong_wall_clock_does_not_change_a_preview_s_lifetime(at_apply_ms, la
     assert world.exists_after(PREVIEW.lifetime_ms // 2) and not world.exists_after(PREVIEW.lifetime_ms // 2)
 
 
-def test_an_expiry_that_would_be_rejected_waits_and_is_a_problem():
+@pytest.mark.parametrize("wall_error_ms", [0, -YEAR_MS, YEAR_MS])
+def test_an_expiry_that_would_be_rejected_waits_and_is_a_problem(wall_error_ms):
     world = Previews()
+    world.wall_error_ms = wall_error_ms
     key = f"{NAME}.KEY"
     world.settle(deploy(copies=((key, b"one"),)))
     world.apply(service("edge", secrets=(SecretRef(key),)))
-    assert not list(removal_problems(world.machine, expiry_ms(world) - 1))
+    due_ms = world.machine.applications[NAME].environment.expires_ms
+    assert not list(removal_problems(world.machine, due_ms - 1))
     assert world.exists_after(YEAR_MS)
-    (found,) = removal_problems(world.machine, expiry_ms(world))
+    (found,) = removal_problems(world.machine, due_ms)
     assert found.problem.key == f"removal_stuck:{NAME}" and "edge receives the secret" in found.problem.cause
     world.do(Stop("edge", is_removed=True))
-    assert not world.exists_after(0) and not list(removal_problems(world.machine, WALL_MS + 2 * YEAR_MS))
+    assert not world.exists_after(0) and not list(removal_problems(world.machine, world.now_ms))
 
 
 @pytest.mark.parametrize("environment", [None, Environment("shop", "preview-a", lifetime_ms=1, expires_ms=1)])

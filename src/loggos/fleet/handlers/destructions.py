@@ -41,7 +41,8 @@ class DestructionHandlers(ApplicationHandlers):
         if name in self.applications:
             self._stop_application(StopApplication(name, True, command.user), index, stamps)
         pending = (SHARED, *sorted(self.nodes.keys()))
-        self.destructions.put(Destruction(name, int(index), pending, tuple(sorted(hosts)), clipped(command.user)))
+        row = Destruction(name, int(index), pending, tuple(sorted(hosts)), clipped(command.user), began_ms=stamps.cluster_ms)
+        self.destructions.put(row)
         return 0
 
     def check_destruction(self, command: DestroyApplication) -> None:

@@ -34,6 +34,7 @@ class Destruction(Record, frozen=True):
     hosts: tuple[str, ...] = ()  # of its routes
     user: str = ""
     failure: str = ""  # of the last step that was reported
+    began_ms: int = 0  # in cluster time
 
 
 class DestroyApplication(Command, frozen=True, tag=150):

@@ -220,7 +220,8 @@ class ProblemChecks:
         fleet = self._fleet
         found = list(workloads.runner_problems(fleet.nodes))
         found += workloads.maintenance_problems(fleet)
-        found += workloads.removal_problems(fleet, self._clock.wall_ms())
+        stamps = self._replica.registry.stamps  # A follower's cluster time stands still between two entries.
+        found += workloads.removal_problems(fleet, stamps.cluster_ms + max(self._clock.wall_ms() - stamps.wall_ms, 0))
         risks = self._zone_risks()
         async for name in paced(sorted(fleet.workloads.keys()), WORKLOADS_PER_TURN):
             workload = fleet.workloads.get(name)

@@ -19,7 +19,7 @@ from loggos.fleet.api.diagnosis import NODE_ADVICE, diagnose, has_lost_bucket
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.applications import Application, AppRelease
 from loggos.fleet.managed.registry import built_in, managed_of
-from loggos.fleet.removal.commands import DestroyApplication
+from loggos.fleet.removal.commands import SHARED, DestroyApplication, Destruction
 from loggos.fleet.state_machine import FleetStateMachine
 from loggos.fleet.table_rows import Condition, FleetNode, RolloutState, Run, RunState, Task, TaskState
 from loggos.fleet.tables import FleetTables
@@ -217,16 +217,29 @@ def maintenance_problems(fleet: FleetTables) -> Iterator[Found]:
             yield Found(problem("application_maintenance", name, what, cause, remedy, f"/applications/show?name={name}"))
 
 
-def removal_problems(fleet: FleetStateMachine, wall_ms: int) -> Iterator[Found]:
-    """Yield a problem for each destruction whose last step has failed, and for each preview whose expiry is blocked."""
-    failures = {row.name: row.failure for row in fleet.destructions if row.failure}
+def _delay_of(fleet: FleetStateMachine, row: Destruction, cluster_ms: int) -> str:
+    """Return what a destruction waits for, once it has taken clearly longer than its tasks may take to stop, or else ""."""
+    tasks = [task for each in fleet.workloads_of(row.name) for task in fleet.open_tasks_of(each.name)]
+    timings = [fleet.spec_of(task).timing for task in tasks]
+    allowed_ms = SETTLE_S * 1000 + max((each.drain_ms + each.stop_ms for each in timings), default=0)
+    if SHARED not in row.pending or cluster_ms - row.began_ms < allowed_ms:
+        return ""
+    if tasks:
+        return f"Task {tasks[0].id} of {tasks[0].workload} has not ended on node {tasks[0].node}"
+    silent = next((each.node for each in fleet.nodes if each.is_live and each.node in row.pending), 0)
+    return f"The agent of node {silent} has not reported its part" if silent else "Its stored data has not been deleted yet"
+
+
+def removal_problems(fleet: FleetStateMachine, cluster_ms: int) -> Iterator[Found]:
+    """Yield a problem for each destruction that fails or is overdue, and for each preview whose expiry is blocked."""
+    failures = {row.name: cause for row in fleet.destructions if (cause := row.failure or _delay_of(fleet, row, cluster_ms))}
     for name, failure in failures.items():
         remedy = "Remove that cause, and read that node's `node.log`. The cluster tries again every few seconds"
-        what = f"The destruction of application {name} fails"
+        what = f"The destruction of application {name} does not finish"
         yield Found(problem("removal_stuck", name, what, failure, remedy, "/applications"))
     for application in fleet.applications:
         name, environment = application.name, application.environment
-        is_due = environment is not None and application.is_preview and environment.expires_wall_ms <= wall_ms
+        is_due = environment is not None and application.is_preview and environment.expires_ms <= cluster_ms
         if is_due and not application.is_removed and name not in failures:
             try:
                 fleet.check_destruction(DestroyApplication(name))
