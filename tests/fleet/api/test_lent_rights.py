@@ -29,7 +29,8 @@ def call(world, principal, route, **arguments):
 
     access = World().access
     log = SimpleNamespace(leader=1, level=world.level)
-    context = SimpleNamespace(machine=world.machine, access=access, log=log, propose=propose, answer=lambda *_: None)
+    env = SimpleNamespace(clock=SimpleNamespace(wall_ms=lambda: fleet.WALL_MS + world.now_ms))
+    context = SimpleNamespace(machine=world.machine, access=access, log=log, env=env, propose=propose, answer=lambda *_: None)
     _, kind, handler = WorkloadApi(context).routes[route]
     return asyncio.run(handler(Call(principal, CLIENT), msgspec.convert(msgspec.to_builtins(arguments), kind)))
 

@@ -8,12 +8,15 @@ from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.client.grants import make_grants
-from loggos.fleet.applications import ChangeSecrets, Deploy, StopApplication
+from loggos.fleet.applications import ChangeSecrets, Deploy, Environment, StopApplication
+from loggos.fleet.bounds import RELEASES_KEPT, REVISIONS_KEPT
 from loggos.fleet.commands import Apply, DeleteVolumes, SeedDatabase, SetSecret, Stop
+from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.removal.commands import SHARED, DestroyApplication, ReportDestruction, RevertKeepingSecrets
 from loggos.fleet.removal.losses import losses
 from loggos.fleet.secrets.store import Changes, SecretStore
 from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.volumes.copies import needed_copies
 from loggos.fleet.workloads import Kind, LogRetention, Postgres, Redis, SecretRef, VolumeSpec
 from loggos.node.api import ApiError, Call
 from loggos.operations.problems.workloads import removal_problems
@@ -98,6 +101,17 @@ def test_a_release_without_a_service_keeps_its_volume():
     assert "shop.web" not in world.machine.workloads and world.machine.volumes_of("shop.web") == before != []
 
 
+@pytest.mark.parametrize("between", [replace(WEB, volumes=()), service("shop.other", application="shop")])
+@pytest.mark.parametrize("releases", [1, pytest.param(RELEASES_KEPT + REVISIONS_KEPT, marks=pytest.mark.slow)])
+def test_leaving_a_volume_out_first_does_not_hide_the_loss_of_its_copy(between, releases):
+    world = shop(WEB)
+    for number in range(releases):
+        world.do(Deploy((replace(between, environment=(("N", str(number)),)),)))
+        world.run(SETTLE)
+    assert needed_copies(world.machine) and not list(losses(world.machine, WEB))
+    assert "turn off the backup" in " ".join(losses(world.machine, replace(WEB, volumes=(VolumeSpec("data"),))))
+
+
 def test_the_revert_of_a_deployer_keeps_the_stored_secrets():
     world = shop(WEB)
     world.do(ChangeSecrets("shop", (("shop.KEY", b"2"), ("shop.LATER", b"1"))))
@@ -109,6 +123,38 @@ def test_the_revert_of_a_deployer_keeps_the_stored_secrets():
 
 
 DEPLOYER = Principal("ci", grants=tuple(make_grants("ci", "fleet", "*", ["deploy"], is_exact=False, is_deny=False)))
+
+
+@pytest.mark.slow
+def test_a_deployer_s_revert_deletes_no_copy_of_a_volume():
+    plain = replace(WEB, volumes=(VolumeSpec("data"),))
+    world = shop(plain)
+    world.do(Deploy((service("shop.other", application="shop", logs=LogRetention(size_mib=9_000)),)))
+    world.run(SETTLE)
+    call(world, DEPLOYER, "app.revert", application="shop", release=1)
+    world.run(SETTLE)
+    world.do(Deploy((WEB,)))
+    world.run(SETTLE)
+    with pytest.raises(ApiError, match="may not turn off the backup"):
+        call(world, DEPLOYER, "app.revert", application="shop", release=1)
+
+
+def test_a_deployer_sees_the_state_of_the_proxy_that_its_apply_starts():
+    world = World(1)
+    world.apply(default_proxy(), service("other"))
+    for right, expected in ("deploy", ["proxy"]), ("view", []):
+        user = Principal("ci", grants=tuple(make_grants("ci", "application", "shop", [right], is_exact=False, is_deny=False)))
+        listed = call(world, user, "fleet.list", names=["proxy", "other"], wait_ms=1).workloads
+        assert [each.name for each in listed] == expected and not call(world, user, "fleet.list", wait_ms=1).workloads
+
+
+def test_a_deployer_does_not_leave_a_preview_s_data_behind_where_it_would_never_expire():
+    world, name = World(1), "shop-preview-a"
+    preview = Environment("shop", "preview", "a", "shop-preview", lifetime_ms=3_600_000)
+    world.do(Deploy((service(f"{name}.web", application=name, volumes=DATA),), environment=preview))
+    call(world, DEPLOYER, "app.stop", application=name)
+    with pytest.raises(ApiError, match="leave its data, instead of destroying it"):
+        call(world, DEPLOYER, "app.stop", application=name, is_removed=True)
 
 
 def test_a_deployer_stops_only_its_own_temporary_task():
@@ -177,3 +223,18 @@ def test_a_destruction_that_fails_is_a_problem_until_its_step_succeeds():
     (found,) = removal_problems(world.machine, 0)
     assert found.problem.key == "removal_stuck:shop" and "are still there" in found.problem.cause
     assert report(world, 1).is_done and not list(removal_problems(world.machine, 0))
+
+
+def test_a_destruction_that_waits_for_too_long_is_a_problem():
+    world = shop(replace(WEB, timing=replace(WEB.timing, stop_ms=3_600_000)))
+    (task,) = world.machine.open_tasks_of("shop.web")
+    world.busy.add(task.id)
+    world.do(DestroyApplication("shop"))
+    world.run(SETTLE)
+    causes = lambda later_ms: [each.problem.cause for each in removal_problems(world.machine, world.now_ms + later_ms)]
+    assert not causes(3_000_000)
+    (cause,) = causes(4_000_000)
+    assert f"Task {task.id} of shop.web has not ended on node 1" in cause
+    world.busy.clear()
+    world.run(SETTLE)
+    assert "node 1" in causes(4_000_000)[0] and not causes(0)

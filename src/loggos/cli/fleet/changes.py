@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -26,7 +27,7 @@ from loggos.cli.framework import YesOption
 from loggos.cli.options import WorkloadArgument
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.api.views import Applied, Details, Status, Submission
+from loggos.fleet.api.views import Applied, Details, Listing, Status, Submission
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
@@ -164,13 +165,17 @@ def _check_ports(api: FleetClient, specs: Sequence[WorkloadSpec]) -> None:
 
 def show_routes(api: FleetClient, routes: Sequence[str]) -> None:
     """Print where the routes are served. A user who may not view the proxy still needs them, such as a preview's host."""
+    hosts = ", ".join(routes)
     try:
         proxy = msgspec.convert(api.call("fleet.show", name=PROXY), Details)
+        addresses = sorted(task.address for task in proxy.tasks if task.state == "ready")
+        verdict = f"The proxy serves {hosts} at {', '.join(addresses)}." if addresses else ""
     except AdminError as error:
-        print("", text.wrapped(f"Whether the proxy serves {', '.join(routes)} is unknown: {error}"), sep="\n")
-        return
-    if addresses := sorted(task.address for task in proxy.tasks if task.state == "ready"):
-        print("", text.wrapped(f"The proxy serves {', '.join(routes)} at {', '.join(addresses)}."), sep="\n")
+        verdict = f"Whether the proxy serves {hosts} is unknown: {error}"
+        with suppress(AdminError):  # A deployer may see its state, but not its tasks.
+            for status in msgspec.convert(api.call("fleet.list", names=[PROXY]), Listing).workloads:
+                verdict = f"The proxy serves {hosts}." if status.ready else ""
+    print("", text.wrapped(verdict or f"No proxy is known to serve {hosts}: see `loggos fleet why proxy`."), sep="\n")
 
 
 def _without_uploads(file: FleetFile) -> list[WorkloadSpec]:

@@ -71,7 +71,7 @@ def require_bucket(access: AccessControl, call: Call, name: str, application: st
         raise ApiError(f"{name} uses the bucket {bucket}, on which user {principal.name} lacks rights: {advice}", 403)
 
 
-def require_right_to_lose(context: Agent, call: Call, specs: Iterable[WorkloadSpec], *, may_replace: bool = False) -> None:
+def require_right_to_lose(context: Agent, call: Call, specs: Iterable[WorkloadSpec], *, may_replace: bool) -> None:
     """Raise ApiError if applying the specifications would give up data, and the caller may only deploy them."""
     for spec in specs:
         if may_replace:
@@ -87,10 +87,15 @@ def _may_use_tree(principal: Principal, path: str) -> bool:
     return all(principal.allows(each, ResourceType.FILE, name) for each in operations for name in (path, f"{path}/", *inner))
 
 
-def require_rights_to_run(access: AccessControl, call: Call, revision: Revision) -> None:
-    """Raise ApiError unless the caller may start further tasks of a revision, which another user may have applied."""
+def require_rights_to_run(context: Agent, call: Call, revision: Revision) -> None:
+    """Raise ApiError unless the caller may start further tasks of a revision, which another user may have applied.
+
+    Every route that runs a stored revision calls this, so none gives up data for a user who may only deploy.
+    """
+    access, principal = context.access, call.principal
     require_rights(access, call, revision.spec)
-    principal = call.principal
+    for loss in losses(context.machine, revision.spec, is_applied=False):
+        require_submit(context, call, revision.workload, loss)
     if revision.spec.acts_for_submitter and revision.user != principal.name and not principal.is_unrestricted:
         access.record_denial(principal, "submit as", revision.user, call.client)
         whose = f"user {revision.user}" if revision.user else "an anonymous user"

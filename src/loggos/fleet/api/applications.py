@@ -117,7 +117,7 @@ class ApplicationApi:
         target = machine.checked_revert(name, arguments.release or revert_target(machine, application))
         self._require_all(call, name)
         for member in target.members:
-            require_rights_to_run(access, call, machine.revisions[member])
+            require_rights_to_run(self._context, call, machine.revisions[member])
         may_remove = all(allows(call.principal, FleetRight.SUBMIT, each) for each in (prefix_of(name), *machine.secrets_of(name)))
         revert = RevertApplication if may_remove else RevertKeepingSecrets
         number = await commit(self._context, revert(name, target.number, call.principal.name))
@@ -127,6 +127,9 @@ class ApplicationApi:
     async def _stop(self, call: Call, arguments: StopAll) -> None:
         name = self._find(arguments.application).name
         require_submit(self._context, call, prefix_of(name), f"{'remove' if arguments.is_removed else 'stop'} {name}")
+        if arguments.is_removed:  # What a preview leaves is no preview's any more, so a deployer could never delete it.
+            action = f"remove {name} and leave its data, instead of destroying it"
+            require(self._context.access, call, FleetRight.SUBMIT, prefix_of(name), action=action)
         self._require_all(call, name)
         await commit(self._context, StopApplication(name, arguments.is_removed, call.principal.name))
         action = "fleet remove" if arguments.is_removed else "fleet stop"

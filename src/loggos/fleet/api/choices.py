@@ -78,7 +78,7 @@ class ChoiceApi:
             databases = [machine.revisions[each.name, each.revision] for each in machine.databases_to_start(name)]
             members = machine.checked_start(name)
             for revision in (*databases, *members):
-                require_rights_to_run(access, call, revision)
+                require_rights_to_run(self._context, call, revision)
             if proxy := missing_proxy(machine, [each.spec for each in members]):
                 await commit(self._context, Apply(tuple(proxy), user=call.principal.name))
             await commit(self._context, StartApplication(name, call.principal.name))
@@ -93,7 +93,7 @@ class ChoiceApi:
         workload = find_rows(machine, call, arguments.name).workload
         if not workload.is_stopped:
             return Applied(workload.name, "unchanged", workload.revision)
-        require_rights_to_run(access, call, machine.checked_resumption(workload))
+        require_rights_to_run(self._context, call, machine.checked_resumption(workload))
         revision = await commit(self._context, Resume(workload.name, call.principal.name))
         access.record_administration(call.principal, "fleet start", call.client, workload=workload.name)
         return Applied(workload.name, "resumed", revision)

@@ -48,6 +48,7 @@ from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.handlers.workloads import RejectedKeyError
 from loggos.fleet.managed.registry import BUILT_IN
 from loggos.fleet.projects import is_same_project, merged
+from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.needed import missing_proxy
 from loggos.fleet.release_rules import declared_replicas, left_out, needs_command, owned_names, owners_term
 from loggos.fleet.route_owners import site_owners
@@ -157,8 +158,10 @@ class WorkloadApi:
 
     def _listing(self, call: Call, names: frozenset[str]) -> Listing:
         machine, wall_ms = self._context.machine, self._context.env.clock.wall_ms()
-        visible = [name for name in sorted(machine.workloads.keys()) if allows(call.principal, FleetRight.VIEW, name)]
-        chosen = [machine.workloads[name] for name in visible if name in names or not names]
+        # Any deployer's apply can start the proxy, and then has to learn whether that has failed.
+        followed = names & {PROXY} if allows(call.principal, FleetRight.DEPLOY) else ()
+        asked = [name for name in sorted(machine.workloads.keys()) if name in names or not names]
+        chosen = [machine.workloads[name] for name in asked if name in followed or allows(call.principal, FleetRight.VIEW, name)]
         statuses = tuple(status_of(rows_of(machine, workload), wall_ms) for workload in chosen)
         return Listing(statuses, zlib.crc32(msgspec.msgpack.encode(statuses)) + 1, call.is_current)
 
@@ -317,7 +320,7 @@ class WorkloadApi:
     async def _scale(self, call: Call, arguments: SetReplicas) -> dict[str, int | bool]:
         rows = find_rows(self._context.machine, call, arguments.name)
         if arguments.replicas > rows.workload.replicas:
-            require_rights_to_run(self._context.access, call, rows.revisions[rows.workload.revision])
+            require_rights_to_run(self._context, call, rows.revisions[rows.workload.revision])
         await commit(self._context, Scale(rows.name, arguments.replicas, call.principal.name))
         self._audit(call, "scale", workload=rows.name, replicas=arguments.replicas)
         return {"before": rows.workload.replicas, "replicas": arguments.replicas, "autoscales": rows.spec.autoscale is not None}
@@ -332,8 +335,7 @@ class WorkloadApi:
         if number not in rows.revisions:
             wanted = f"revision {number}" if number else f"working revision before {current}"
             raise ApiError(f"{rows.name} has no {wanted}: it has {', '.join(map(str, rows.revisions))}", 404)
-        require_rights_to_run(self._context.access, call, rows.revisions[number])
-        require_right_to_lose(self._context, call, [rows.revisions[number].spec])
+        require_rights_to_run(self._context, call, rows.revisions[number])
         await commit(self._context, Revert(rows.name, number, call.principal.name))
         self._audit(call, "revert", workload=rows.name, revision=number)
         return Applied(rows.name, "reverted", number)
@@ -349,7 +351,7 @@ class WorkloadApi:
 
     async def _start(self, call: Call, arguments: Named) -> dict[str, int]:
         rows = find_rows(self._context.machine, call, arguments.name)
-        require_rights_to_run(self._context.access, call, rows.revisions[rows.workload.revision])
+        require_rights_to_run(self._context, call, rows.revisions[rows.workload.revision])
         run = await commit(self._context, StartRun(rows.name, user=call.principal.name))
         self._audit(call, "start", workload=rows.name, run=run)
         return {"run": run}
@@ -361,7 +363,7 @@ class WorkloadApi:
             raise level_not_active_error("`loggos fleet restart`", CONDITIONS_LEVEL, context.log.level)
         services = self._services(call, arguments.target)
         for service in services:
-            require_rights_to_run(context.access, call, context.machine.revisions[service.name, service.revision])
+            require_rights_to_run(context, call, context.machine.revisions[service.name, service.revision])
         names = [service.name for service in services]
         await commit(context, Restart(tuple(names), call.principal.name))
         self._audit(call, "restart", workloads=names)

@@ -18,18 +18,22 @@ if TYPE_CHECKING:
     from loggos.fleet.workloads import WorkloadSpec
 
 
-def losses(tables: FleetTables, wanted: WorkloadSpec) -> Iterator[str]:
-    """Yield what applying a specification would give up, in words that can follow "may not"."""
+def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True) -> Iterator[str]:
+    """Yield what running a specification would give up, in words that can follow "may not". Only `apply` changes the logs."""
     name = wanted.name
-    if is_released(wanted) and not wanted.is_temporary and wanted.application in tables.applications:
+    if is_applied and is_released(wanted) and not wanted.is_temporary and wanted.application in tables.applications:
         kept, logs = retention_of(tables, wanted.application), wanted.logs or DEFAULT_RETENTION
         is_shorter = (logs.keep_ms or DEFAULT_RETENTION.keep_ms) < kept.keep_ms
         if is_shorter or (logs.size_mib or DEFAULT_RETENTION.size_mib) < kept.size_mib:
             yield f"keep fewer logs of {wanted.application}"
     workload = tables.workloads.get(name)
-    if workload is None or workload.is_removed:
-        if tables.secret_version(SEED_PREFIX + name):  # its settings are gone, so the others cannot be compared with them
-            yield f"take over what the removed database {name} has left"
+    is_absent = workload is None or workload.is_removed
+    if is_absent and tables.secret_version(SEED_PREFIX + name):  # its settings are gone, so none can be compared with them
+        yield f"take over what the removed database {name} has left"
+    for volume in wanted.volumes:
+        if not volume.is_backed_up and _may_have_copy(tables, name, volume.name):
+            yield f"turn off the backup of the volume {volume.name} of {name}, and so delete any copy that it has"
+    if workload is None or is_absent:
         return
     present = tables.spec_of(workload)
     if wanted.is_temporary and not present.is_temporary:
@@ -38,7 +42,15 @@ def losses(tables: FleetTables, wanted: WorkloadSpec) -> Iterator[str]:
         yield f"lower the replicas of {name}"
     if loss := managed_of(present).loss(present, wanted):
         yield loss
-    backed_up = {each.name for each in present.volumes if each.is_backed_up}
-    for volume in wanted.volumes:
-        if volume.name in backed_up and not volume.is_backed_up:
-            yield f"turn off the backup of the volume {volume.name} of {name}, and so delete its last copy"
+
+
+def _may_have_copy(tables: FleetTables, name: str, volume: str) -> bool:
+    """A volume keeps its copy while its service leaves it out. Only the revisions that had it can then show that it has none."""
+    workload = tables.workloads.get(name)
+    if workload is not None and tables.spec_of(workload).has_volume(volume):
+        specs = [tables.spec_of(workload)]
+    elif any(each.name == volume and each.has_data for each in tables.volumes_of(name)):
+        specs = [each.spec for each in tables.revisions_of(name)]
+    else:
+        return False
+    return {each.is_backed_up for spec in specs for each in spec.volumes if each.name == volume} != {False}

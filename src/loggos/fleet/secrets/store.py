@@ -191,7 +191,7 @@ class SecretStore:
         for workload in () if allows(call.principal, FleetRight.SUBMIT, name) else machine.workloads_of(scope_of(name)):
             revision = machine.revisions[workload.name, workload.revision]
             if revision.spec.application and revision.spec.acts_for_submitter:
-                require_rights_to_run(context.access, call, revision)
+                require_rights_to_run(context, call, revision)
 
     def _holds(self, name: str, value: bytes) -> bool:
         try:
