@@ -111,6 +111,8 @@ def test_every_kind_of_host_is_derived(route, derived):
         ('uses = ["shop.db"]', 'service.extra.uses = ["db"]'),
         ('uses = [".cache"]', "service.extra.uses = []"),
         ('env.DATABASE_URL = "postgres://app@10.0.0.5/shop"', 'service.extra.env.DATABASE_URL = "postgres://10.0.0.6"'),
+        ('env.SOURCE = "jdbc:postgresql://10.0.0.5/shop"', 'service.extra.env.SOURCE = "jdbc:postgresql://10.0.0.6"'),
+        ('env.OPTIONS = "--cache redis://10.0.0.5 --db ${DATABASE_URL}"', 'service.extra.env.OPTIONS = ""'),
     ],
 )
 def test_what_cannot_be_derived_is_rejected_only_for_that_environment(line, remedy):

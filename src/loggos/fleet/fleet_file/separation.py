@@ -28,7 +28,7 @@ Names = dict[str, str]  # the name that replaces each
 
 # A whole host name, perhaps after a dot as in Django's ALLOWED_HOSTS. The domain of a mail address is none.
 _HOST: Final = re.compile(r"(?i)(?<![\w@-])(?<![\w-]\.)[a-z0-9-]+(?:\.[a-z0-9-]+)*")
-_DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!.*\$\{)")
+_DATABASE_URL: Final = re.compile(r"(?i)(postgres(ql)?|postgis|mysql|mariadb|mongodb|rediss?|amqps?)(\+\w+)?://(?!\S*\$\{)")
 
 
 def separated(
@@ -161,5 +161,5 @@ def _check_data(spec: WorkloadSpec, section: Section, base: Sequence[WorkloadSpe
             raise _clash(section, "uses", f"{used}, which {owner} uses and which is outside the application", variant, advice)
     for name, value in spec.environment:
         table = _variables_with(section, name)
-        if _DATABASE_URL.match(value) and not table.is_overridden(name):
+        if _DATABASE_URL.search(value) and not table.is_overridden(name):
             raise _clash(table, name, f"the database of {owner}", variant, f"to share it or to use another, set {name}")
