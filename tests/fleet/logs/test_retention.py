@@ -2,6 +2,8 @@
 
 import os
 import time
+from contextlib import chdir, contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -9,13 +11,28 @@ from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.logs.entries import Query
 from loggos.fleet.runner.interface import LogSource
+from loggos.fleet.runner.log_calls import LogCalls
 from loggos.fleet.runner.log_capture import BURST_BYTES, Capture, FloodGate
-from loggos.fleet.runner.log_store import LogStore, equal_share
+from loggos.fleet.runner.log_limits import equal_share
+from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.logs import SEGMENT_BYTES, read_log
 from loggos.fleet.workloads import LogRetention
 from tests.fleet.logs.stores import T0, WEEK_MS, Node
+from tests.waiting import wait_for
 
 LINE = b"x" * 9_999 + b"\n"
+DAY_S = 86_400
+YEAR_S = 365 * DAY_S
+
+
+@contextmanager
+def unprivileged():
+    user = os.geteuid()
+    os.seteuid(user or 65_534)
+    try:
+        yield
+    finally:
+        os.seteuid(user)
 
 
 def texts(node, **query):
@@ -38,6 +55,44 @@ def test_old_output_goes_without_a_write_and_offsets_stay(tmp_path):
     assert node.store.due_ms and not node.page().trimmed_us
     running.write(b"more\n")
     assert read_log(node.layout.output(1), "stdout", 0, 99).offset == len(b"line\n")
+
+
+@pytest.mark.parametrize("is_while_down", [False, True])
+@pytest.mark.parametrize("steps_s", [[9 * YEAR_S], [9 * YEAR_S, -9 * YEAR_S], [-YEAR_S, YEAR_S], [6 * DAY_S]])
+def test_no_step_of_the_clock_makes_output_expire_early(tmp_path, steps_s, is_while_down):
+    node = Node(tmp_path)
+    clocks = [time.time(), 500.0]  # the wall clock and the monotonic one
+
+    def after(elapsed_s, step_s=0):
+        clocks[:] = clocks[0] + elapsed_s + step_s, clocks[1] + elapsed_s
+        if step_s and is_while_down:
+            clocks[1] = 5.0
+            node.store = LogStore(node.layout, read_clocks=lambda: clocks)
+        node.store.discard([])
+        node.settle()
+        return texts(node)
+
+    node.store = LogStore(node.layout, read_clocks=lambda: clocks)
+    node.start(1).write(b"line\n", T0)
+    node.store.close(1)
+    assert after(0) == after(2 * DAY_S) == ["line"]
+    assert all(after(1, step_s) == ["line"] for step_s in steps_s)
+    assert after(4 * DAY_S) == ["line"]
+    assert after(3 * DAY_S + 1) == []
+
+
+def test_output_that_the_disk_keeps_is_not_reported_as_erased(tmp_path):
+    tmp_path.chmod(0o777)
+    with chdir(tmp_path), unprivileged():
+        node = Node(Path())
+        node.start(1).write(b"line\n")
+        node.store.close(1)
+        calls = LogCalls(node.store, print)
+        node.layout.logs.chmod(0o500)
+        assert not any(calls.erase("shop", [], is_repeated) for is_repeated in (False, True, True))
+        node.layout.logs.chmod(0o700)
+        wait_for(lambda: calls.erase("shop", [], True), "the erasure")
+        assert not node.layout.output(1).exists()
 
 
 def test_a_flood_pushes_out_only_its_own_output_and_a_later_runner_says_so(tmp_path):
@@ -65,7 +120,7 @@ def test_a_later_application_of_the_same_name_sees_nothing_of_the_removed_one(tm
     assert texts(node, first_task=3) == ["task 3"]
     while not node.store.retain({"shop": (3, WEEK_MS, 1 << 30)}):
         pass
-    assert os.listdir(node.layout.logs) == ["3"]
+    assert [name for name in os.listdir(node.layout.logs) if name.isdecimal()] == ["3"]
 
 
 def test_2000_lines_a_second_pass_for_ever():

@@ -72,6 +72,11 @@ class Layout:
         return self.logs / "state" / "trimmed.json"
 
     @property
+    def log_clock(self) -> Path:
+        """The state of the clock by which output expires."""
+        return self.logs / "state" / "clock.json"
+
+    @property
     def volumes(self) -> Path:
         """One directory for each volume."""
         return self.root / "volumes"

@@ -19,13 +19,13 @@ from typing import Final
 from loggos.fleet.runner.interface import LogSource
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.runner.log_limits import DISK_SHARE, ExpiryClock, ReadClocks, equal_share
 from loggos.fleet.runner.log_streams import StoredStream
 from loggos.fleet.runner.log_text import NEVER_US, STREAM_NAMES
 from loggos.fleet.runner.logs import LogBudget, remove_segment, segments
 from loggos.fleet.runner.protocol import known_fields
 from loggos.fleet.runner.trees import remove_tree
 
-DISK_SHARE: Final = 0.1  # of the file system, for the output of all applications
 TASKS_MAX: Final = 20_000  # of all applications, whose output is kept; each takes some of the runner's memory
 BLOCK_BYTES: Final = 4_096  # the least that a file takes
 STEP_MS: Final = 20  # of removals, between two turns of the runner's loop
@@ -44,20 +44,16 @@ class Kept:
     times_us: tuple[int, int] = (0, NEVER_US)  # between which all its stamps are
 
 
-def equal_share(amounts: Collection[int], total: int) -> int:
-    """Return the highest limit on each amount with which their sum is within `total`."""
-    for served, amount in enumerate(sorted(amounts)):
-        if amount > (share := total // (len(amounts) - served)):
-            return share
-        total -= amount
-    return max(amounts, default=0)
+def _host_clocks() -> tuple[float, float]:
+    return time.time(), now_ms() / 1000
 
 
 class LogStore:
     """The output of all tasks of a node. `advance` must be called at `due_ms`, unless that is 0."""
 
-    def __init__(self, layout: Layout, bytes_max: int = 0) -> None:
+    def __init__(self, layout: Layout, bytes_max: int = 0, read_clocks: ReadClocks = _host_clocks) -> None:
         self.layout = layout
+        self._clock = ExpiryClock(layout.log_clock, read_clocks)
         self._bytes_max = bytes_max
         found = {int(name): self.load(int(name)) for name in os.listdir(layout.logs) if name.isdecimal()}
         self.kept = {task: kept for task, kept in found.items() if kept and kept.source.application}
@@ -154,8 +150,11 @@ class LogStore:
                 self._steps = None
 
     def _removal_steps(self) -> Iterator[None]:
-        while self._unwanted:
-            remove_tree(self.layout.output(self._unwanted.pop()))
+        for task in list(self._unwanted):
+            if task in self._unwanted:  # unless its id was used again meanwhile
+                remove_tree(self.layout.output(task))
+                if not os.path.lexists(self.layout.output(task)):
+                    self._unwanted.remove(task)
             yield
         while self._unmeasured:
             self._measure(self._unmeasured.pop())
@@ -167,11 +166,13 @@ class LogStore:
         sizes = [min(sum(kept.size_bytes for kept in group.values()), limits[name][1]) for name, group in groups.items()]
         share_bytes = equal_share(sizes, self._node_bytes())
         share_tasks = equal_share([len(group) for group in groups.values()], TASKS_MAX)
+        waits_s: list[float] = []
         for name, group in groups.items():
-            yield from self._trim(name, group, limits[name][0], min(limits[name][1], share_bytes), share_tasks)
-        expiries_s = [kept.oldest[0] + limits[name][0] / 1000 for name in groups for kept in groups[name].values() if kept.oldest]
-        wait_ms = 0 if self._unmeasured else min((min(expiries_s, default=0) - time.time()) * 1000 + 1, CHECK_MS_MAX)
-        self.due_ms = now_ms() + max(int(wait_ms), 0) if expiries_s or self._unmeasured else 0
+            cutoff_s = self._clock.cutoff_s(limits[name][0])
+            yield from self._trim(name, group, cutoff_s, min(limits[name][1], share_bytes), share_tasks)
+            waits_s += [kept.oldest[0] - cutoff_s for kept in group.values() if kept.oldest]
+        wait_ms = 0 if self._unmeasured else min(min(waits_s, default=0) * 1000 + 1, CHECK_MS_MAX)
+        self.due_ms = now_ms() + max(int(wait_ms), 0) if waits_s or self._unmeasured else 0
 
     def _limits_of(self, application: str, group: Collection[Kept]) -> tuple[int, int]:
         newest = max(group, key=lambda kept: kept.serial).source
@@ -182,7 +183,7 @@ class LogStore:
             return self._bytes_max or int(shutil.disk_usage(self.layout.logs).total * DISK_SHARE)
         return NEVER_US
 
-    def _trim(self, application: str, group: dict[int, Kept], keep_ms: int, bytes_max: int, tasks_max: int) -> Iterator[None]:
+    def _trim(self, application: str, group: dict[int, Kept], cutoff_s: float, bytes_max: int, tasks_max: int) -> Iterator[None]:
         """Remove an application's oldest segments until the rest is within the limits."""
         size_bytes = sum(kept.size_bytes for kept in group.values())
         queue = [(kept.oldest, task) for task, kept in group.items() if kept.oldest]
@@ -191,7 +192,7 @@ class LogStore:
             (written_s, stream, offset), task = heapq.heappop(queue)
             if self.kept.get(task) is not (kept := group[task]):  # its id was used again, as after a restore
                 continue
-            if written_s > time.time() - keep_ms / 1000:
+            if written_s > cutoff_s:
                 if size_bytes <= bytes_max and len(group) <= tasks_max:
                     return
                 self._record_trim(application, written_s)
