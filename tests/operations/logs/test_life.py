@@ -3,6 +3,8 @@
 from loggos.fleet.applications import Application
 from loggos.fleet.logs.policy import DEFAULT_RETENTION
 from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.table_rows import FleetNode, NodeOffer
+from loggos.fleet.workloads import LogRetention
 from loggos.operations.logs.retention import log_topic_changes, topic_settings
 from loggos.security.log_topics import log_topic
 from loggos.streams.topics.creation import TopicSpec, plan_topic
@@ -31,6 +33,20 @@ def test_the_leader_corrects_the_retention_and_deletes_only_the_nodes_own_topics
         log_topic("of-a-user"): {"retention.ms": "1"},
     }
     assert log_topic_changes(cluster.topics, fleet) == []
+
+
+def test_all_topics_of_logs_share_a_tenth_of_the_smallest_disk():
+    cluster = Cluster("", "", "")
+    fleet = FleetStateMachine()
+    for node, disk_mib in enumerate([0, 90_000, 30_000], 1):
+        fleet.nodes.put(FleetNode(node, 1, NodeOffer("host", 1_000, 1_024, disk_mib=disk_mib)))
+    for application, size_mib in ("small", 600), ("large", 1 << 30), ("larger", 1 << 40):
+        create(cluster, application, SETTINGS)
+        fleet.applications.put(Application(application, logs=LogRetention(size_mib=size_mib)))
+    for command in log_topic_changes(cluster.topics, fleet):
+        cluster.apply(cluster.streams, command)
+    limits = [each.value for topic in cluster.topics.topics for each in topic.settings if each.name == "retention.bytes"]
+    assert sorted(int(limit) >> 20 for limit in limits) == [200, 400, 400]
 
 
 def test_a_drain_needs_no_consent_to_reduce_the_replicas_of_logs():

@@ -118,7 +118,7 @@ class StreamsNodeService(DataService):
         ]
         if (fleet := cast(FleetStateMachine | None, replica.registry.machines.get(FLEET))) is not None:
             follow = lambda changed, cluster_ms: (log_topic_changes(topics, fleet), None)
-            self._controllers.append(Controller(env, replica, STREAMS, (topics.topics, fleet.applications), follow))
+            self._controllers.append(Controller(env, replica, STREAMS, (topics.topics, fleet.applications, fleet.nodes), follow))
 
     def explain(self, what: list[str]) -> list[str]:
         """Return diagnostic lines about ["group", name] or ["topic", name, partition], or an empty list for anything else."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from loggos.base.state_machine import Command
 from loggos.fleet.logs.policy import retention_of
+from loggos.fleet.runner.log_limits import DISK_SHARE, equal_share
 from loggos.fleet.tables import FleetTables
 from loggos.fleet.workloads import LogRetention
 from loggos.protocols.kafka.topic_config import CREATE_TIME, DELETE, FOREVER, LOG_SCHEMA, SCHEMA
@@ -39,16 +40,26 @@ def topic_settings(retention: LogRetention) -> dict[str, str]:
     return {name: str(value) for name, value in settings.items()}
 
 
+def _within_disks(fleet: FleetTables, retentions: dict[str, LogRetention]) -> dict[str, LogRetention]:
+    """Cut the largest sizes to an equal share of the smallest disk, since whoever may deploy can name any size."""
+    disks_mib = [row.offer.disk_mib for row in fleet.nodes if row.offer.disk_mib]
+    if not disks_mib:
+        return retentions
+    share_mib = equal_share([each.size_mib for each in retentions.values()], int(min(disks_mib) * DISK_SHARE))
+    return {name: LogRetention(each.keep_ms, min(each.size_mib, share_mib)) for name, each in retentions.items()}
+
+
 def log_topic_changes(topics: Topics, fleet: FleetTables) -> list[Command]:
     """Return the commands that delete the topics of removed applications, and correct the settings of the others."""
     commands: list[Command] = []
-    for topic in [topic for topic in topics.topics if topic.holds_logs]:
-        application = topic.name.removeprefix(LOG_TOPIC_PREFIX)
-        if application not in fleet.applications:
+    log_topics = {topic.name.removeprefix(LOG_TOPIC_PREFIX): topic for topic in topics.topics if topic.holds_logs}
+    retentions = _within_disks(fleet, {name: retention_of(fleet, name) for name in log_topics if name in fleet.applications})
+    for application, topic in log_topics.items():
+        if application not in retentions:
             commands.append(DropTopic(topic.id))
             continue
         present = {setting.name: setting.value for setting in topic.settings}
-        wanted = present | topic_settings(retention_of(fleet, application))
+        wanted = present | topic_settings(retentions[application])
         if wanted != present:
             commands.append(ChangeSettings(topic.id, topic.settings, tuple(Setting(*each) for each in sorted(wanted.items()))))
     return commands
