@@ -10,7 +10,7 @@ from loggos.fleet.removal.losses import losses
 from loggos.fleet.validation import spec_problem
 from loggos.fleet.workloads import LogRetention
 from tests.fleet.machine.world import batch
-from tests.fleet.removal.test_rules import SETTLE, WEB, shop
+from tests.fleet.removal.test_rules import DATABASE, SETTLE, WEB, shop
 
 
 @pytest.mark.parametrize("fields", [{"logs": LogRetention(keep_ms=-5)}, {"logs": LogRetention(size_mib=1 << 62)}, {"surge": -1}])
@@ -25,6 +25,16 @@ def test_a_temporary_task_that_a_deployer_may_add_shortens_no_retention():
     assert not list(losses(world.machine, brief))
     world.do(Deploy((brief, WEB)))
     assert retention_of(world.machine, "shop") == DEFAULT_RETENTION
+
+
+@pytest.mark.slow
+def test_a_release_of_only_a_database_shortens_no_retention():
+    month = LogRetention(keep_ms=30 * 86_400_000, size_mib=2_048)
+    world = shop(DATABASE, nodes=3)
+    for command in Deploy((DATABASE, replace(WEB, logs=month))), RevertApplication("shop", 1), Deploy((DATABASE,)):
+        world.do(command)
+        world.run(SETTLE)
+    assert not list(losses(world.machine, DATABASE)) and retention_of(world.machine, "shop") == month
 
 
 @pytest.mark.slow

@@ -32,6 +32,7 @@ from loggos.fleet.handlers.artifacts import trim_artifacts
 from loggos.fleet.handlers.choices import ChoiceHandlers
 from loggos.fleet.handlers.secrets import SecretHandlers
 from loggos.fleet.handlers.workloads import RejectedKeyError
+from loggos.fleet.logs.policy import sets_retention
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of
@@ -63,7 +64,8 @@ class ApplicationHandlers(ChoiceHandlers, SecretHandlers):
         own = [spec for spec in specs if is_released(spec)]
         number = self.repeated_release(name, own, command)
         application = self.applications.get(name) or self._new_application(name, stamps)
-        application = replace(application, logs=next((each.logs for each in own if each.logs and not each.is_temporary), None))
+        if retentions := [each.logs for each in specs if sets_retention(each)]:
+            application = replace(application, logs=next(filter(None, retentions), None))
         if application != self.applications.get(name):
             self.applications.put(application)
         if number:

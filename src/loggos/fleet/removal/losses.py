@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from loggos.fleet.applications import is_released
-from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
+from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of, sets_retention
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.postgres.names import SEED_PREFIX
 
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
 def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True) -> Iterator[str]:
     """Yield what running a specification would give up, in words that can follow "may not". Only `apply` changes the logs."""
     name = wanted.name
-    if is_applied and is_released(wanted) and not wanted.is_temporary and wanted.application in tables.applications:
+    if is_applied and sets_retention(wanted) and wanted.application in tables.applications:
         kept, logs = retention_of(tables, wanted.application), wanted.logs or DEFAULT_RETENTION
         is_shorter = (logs.keep_ms or DEFAULT_RETENTION.keep_ms) < kept.keep_ms
         if is_shorter or (logs.size_mib or DEFAULT_RETENTION.size_mib) < kept.size_mib:
