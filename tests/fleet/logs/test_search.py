@@ -3,6 +3,10 @@
 import os
 import random
 import time
+from contextlib import nullcontext
+from itertools import pairwise
+from types import SimpleNamespace
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
@@ -10,7 +14,10 @@ from loggos.base.errors import InputError
 from loggos.cli.fleet.log_lines import read_filter, read_range, required_texts
 from loggos.cli.moments import parse_moment
 from loggos.fleet.logs.entries import Entry, Position
+from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.logs import SEGMENT_BYTES
+from loggos.ui.fleet.log_search import ENTRIES_MAX, search_logs
+from loggos.ui.request import Request
 from tests.fleet.logs.stores import T0, Fleet, Node
 
 HOUR_US = 3_600_000_000
@@ -18,6 +25,37 @@ HOUR_US = 3_600_000_000
 
 def texts(entries):
     return [entry.text for entry in entries]
+
+
+def test_an_index_that_a_loss_of_power_has_filled_with_zeros_hides_no_other_lines(tmp_path):
+    node = Node(tmp_path)
+    writer = node.start(1)
+    for number in range(3):
+        writer.write(b"line %d\n" % number, T0 + number)
+        writer.rotate()
+    node.layout.output(1).joinpath("stdout.14.times").write_bytes(bytes(32))
+    node.store = LogStore(node.layout)
+    node.settle()
+    assert texts(Fleet(node).search(since_us=T0).entries()) == ["line 0", "line 1", "line 2"]
+    assert texts(node.page(mode="ship", position=Position()).entries()) == ["line 0", "line 1", "line 2"]
+
+
+@pytest.mark.slow
+def test_the_console_s_pages_have_each_line_once_although_many_have_one_time(tmp_path):
+    node = Node(tmp_path)
+    writer = node.start(1)
+    lines = [str(number) for number in range(2 * ENTRIES_MAX + 700)]
+    for start, stop in pairwise([0, 10, 2 * ENTRIES_MAX + 500, len(lines)]):
+        writer.write("".join(f"{line}\n" for line in lines[start:stop]).encode(), T0 + start)
+    fleet = Fleet(node)
+    fleet.raw[2] = b"no time\n"
+    clients = SimpleNamespace(fleet=lambda: nullcontext(fleet))
+    shown, query = [], "since=2020-01-01T00:00"
+    while query:
+        found = search_logs(Request("/", dict(parse_qsl(query)), clients, None), "shop.")
+        shown += texts(found.entries)
+        query = urlsplit(found.later).query
+    assert shown == ["no time", *lines]
 
 
 @pytest.mark.slow

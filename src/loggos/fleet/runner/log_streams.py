@@ -56,7 +56,7 @@ class StoredStream:
                 if count := os.fstat(index.fileno()).st_size // MARK.size:
                     place, first_us = MARK.unpack(index.read(MARK.size))
                     _, last_us = MARK.unpack(os.pread(index.fileno(), MARK.size, (count - 1) * MARK.size))
-                    if place >> 1 < stop:
+                    if first_us and place >> 1 < stop:  # A loss of power can leave a file of zeros.
                         yield Span(segment, first_us, last_us or NEVER_US - 1, max(place >> 1, self.start), stop)
                         stop = place >> 1
 

@@ -20,6 +20,7 @@ from loggos.ui.request import DEADLINE_S, NO_QUORUM, Request
 
 LAST_LINES: Final = 500  # without a start time: a few screens
 ENTRIES_MAX: Final = 1_500  # of one response; the browser keeps only a few more
+SKIP_MAX: Final = 1 << 30
 BAD_CURSOR: Final = "this is not a position in a log: open the logs from the page of the application, service or task"
 
 
@@ -62,9 +63,7 @@ def search_logs(request: Request, name: str) -> Found:
                 search.notes.append(f"{len(entries) - ENTRIES_MAX:,} lines are not shown, to keep up")
             entries = entries[-ENTRIES_MAX:]
         elif wanted.since_us:
-            entries = list(islice(search.entries(), ENTRIES_MAX + 1))
-            if len(entries) > ENTRIES_MAX:  # Entries of one time can be on both pages.
-                later = request.link(from_us=max(entries.pop().time_us, wanted.since_us + 1))
+            entries, later = _page(request, search)
         else:
             entries = search.last(LAST_LINES)
             search.notes += ["earlier lines are not shown: give a start time to see them"] * search.is_cut
@@ -75,6 +74,18 @@ def search_logs(request: Request, name: str) -> Found:
     is_followed = before is not None or (follows and not later and not search.facts.is_finished)
     notes = [note for note in search.notes if before is None or note not in before.notes]
     return Found(entries, notes, feed if is_followed else "", later, _command(request, name, wanted))
+
+
+def _page(request: Request, search: LogSearch) -> tuple[list[Entry], str]:
+    """Return a page, and the URL of the next. That begins at `from_us`, after the `skip` entries of that very time."""
+    from_us, skip = request.number("from_us", 0), min(request.number("skip", 0), SKIP_MAX)
+    remaining = (entry for entry in search.entries() if entry.time_us >= from_us)
+    entries = list(islice(remaining, skip, skip + ENTRIES_MAX + 1))
+    if len(entries) <= ENTRIES_MAX:
+        return entries, ""
+    next_us = entries.pop().time_us
+    shown = sum(entry.time_us == next_us for entry in entries) + (skip if next_us == from_us else 0)
+    return entries, request.link(from_us=next_us, skip=shown)
 
 
 def _filter(request: Request) -> Filter:
@@ -99,7 +110,10 @@ def _time(request: Request, name: str) -> datetime | None:
     try:
         moment = datetime.fromisoformat(text) if text else None
         return moment.replace(tzinfo=ZoneInfo(zone)) if moment and moment.tzinfo is None else moment
-    except (ValueError, OSError, ZoneInfoNotFoundError):
+    except ZoneInfoNotFoundError:  # Browsers use former names, such as Asia/Calcutta, which some systems leave out.
+        remedy = "write its present name, such as `Asia/Kolkata`, or install the package tzdata-legacy there"
+        raise InputError(f"the console's machine does not know the time zone {zone[:40]!r}: {remedy}") from None
+    except (ValueError, OSError):
         example = "`2026-01-31T14:03`, and a zone such as `UTC` or `Europe/Berlin`"
         raise InputError(f"{text[:40]!r} in the zone {zone[:40]!r} is not a time: write {example}") from None
 
