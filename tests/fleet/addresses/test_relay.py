@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.agent.probes import NetworkProbe, parse_check
-from loggos.fleet.relay.service import UNANSWERED_MAX, URGENT_CHECK_S, Service
+from loggos.fleet.relay.service import CALM_CHECK_S, CHECK_S, UNANSWERED_MAX, URGENT_CHECK_S, Service
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.host.loop import new_loop
 
@@ -136,6 +136,23 @@ def test_a_standby_is_checked_often_while_the_primary_is_silent():
         for verdict, is_urgent in ("", False), ("it did not answer", True), ("", False):
             await rig.answer(one, verdict)
             assert (rig.service.standby_interval_s == URGENT_CHECK_S) == is_urgent
+
+    run(scenario)
+
+
+def test_the_primary_is_checked_rarely_only_while_it_passes_and_no_connection_could_be_moved():
+    async def scenario(rig):
+        one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
+        rig.service.update([one, two])
+        assert rig.service.primary_interval_s == CHECK_S
+        await rig.answer(one, "")
+        assert rig.service.primary_interval_s == CALM_CHECK_S
+        await rig.connect(one)
+        assert rig.service.primary_interval_s == CHECK_S
+        rig.service.update([one])
+        assert rig.service.primary_interval_s == CALM_CHECK_S
+        await rig.answer(one, "it did not answer")
+        assert rig.service.primary_interval_s == CHECK_S
 
     run(scenario)
 

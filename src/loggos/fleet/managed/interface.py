@@ -96,6 +96,9 @@ class RotationPart(Protocol):
     async def enforce(self, host: Host, task: Task) -> None:
         """Make one of this node's instances accept those, and no others. Raises LoggosError or OSError until it does."""
 
+    async def written(self, host: Host, task: Task) -> int | None:
+        """Return a number that changes whenever anyone changes an instance's logins, or None if that is not known."""
+
     async def why_internal_stays(self, host: Host, name: str) -> str:
         """Return a sentence that says why the passwords that no client has cannot change now, or ""."""
 

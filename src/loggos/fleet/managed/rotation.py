@@ -18,6 +18,7 @@ from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.commands import ROTATION_LEVEL, AdvanceRotation, BeginRotation
 from loggos.fleet.handlers.rotations import former_holders
 from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.managed.views import RotationView
 from loggos.fleet.table_rows import Rotation, RotationStage, Task, TaskState
 from loggos.node.api import Arguments, Call, Route
@@ -123,12 +124,17 @@ class Rotations:
         seen: object = None
         due_s = 0.0
         failure = ""
+        repeats = Repeats()
         while (task := machine.tasks.get(number)) and task.holds_room:
             inputs = task.is_primary, task.is_ready, machine.workloads[task.workload].revision, machine.rotation_of(task.workload)
             if inputs != seen or loop.time() >= due_s:
+                part = managed_of(machine.spec_of(task)).rotation_part()
+                written = await part.written(self._host, task) if inputs == seen else None
                 seen = inputs
                 try:
-                    await self._enforce(number)
+                    if repeats.is_needed(written, loop.time()):
+                        await self._enforce(number)
+                        repeats.passed(loop.time())
                     failure = ""
                 except (LoggosError, OSError) as error:
                     if not failure:

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from loggos.fleet.managed.repeats import Repeats
 from loggos.fleet.postgres.names import KEEPER, SUPERUSER
 from loggos.fleet.postgres.programs import DatabaseError, run
 from loggos.fleet.postgres.roles import reconcile_internal
@@ -46,21 +47,25 @@ class Keeper:
         self._patroni_pid = patroni_pid
         self._checked: dict[str, str] = {}
         self._due_s = 0.0
+        self._repeats = Repeats()
         self._failure = ""
 
-    def check(self, *, is_last: bool = False) -> None:
-        """Do what is due. A failure is logged, and a later call tries again."""
+    def check(self, written: int | None, *, is_last: bool = False) -> None:
+        """Do what is due, given the position in the WAL if it is known. A failure is logged, and a later call tries again."""
         passwords = self._instance.logins.internal
         is_due = is_last or passwords != self._checked or time.monotonic() >= self._due_s
         if not is_due:
             return
         self._checked = passwords
         self._due_s = time.monotonic() + CHECK_S
+        if not self._repeats.is_needed(written and (written, passwords), time.monotonic()):
+            return
         try:
             self._reload_patroni(passwords)
             if not (self._instance.data / "standby.signal").exists() and (self._instance.data / "postmaster.pid").exists():
                 for statement in self._repair(passwords):
                     logger.warning("reconciled a role: %s", statement)
+                self._repeats.passed(time.monotonic())
             self._failure = ""
         except (DatabaseError, OSError) as error:
             if str(error) != self._failure:

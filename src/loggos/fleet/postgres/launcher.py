@@ -137,12 +137,12 @@ def _supervise(instance: Instance, upkeep: Upkeep, upgrader: Upgrader, patroni: 
     try:
         while patroni.poll() is None and not upgrader.wants_stop:
             time.sleep(CHECK_S)
-            keeper.check()
+            keeper.check(upkeep.written)
             upkeep.check()
             if upkeep.cannot_start:
                 raise DatabaseError("PostgreSQL does not start: its reason is in the lines above")
     except KeyboardInterrupt:
-        keeper.check(is_last=True)
+        keeper.check(None, is_last=True)
         upkeep.hand_over()
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)

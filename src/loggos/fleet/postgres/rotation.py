@@ -17,6 +17,7 @@ from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
 from loggos.fleet.postgres.roles import reconcile
+from loggos.fleet.postgres.server import wal_position
 from loggos.fleet.table_rows import RotationStage
 
 if TYPE_CHECKING:
@@ -50,6 +51,15 @@ async def enforce(host: Host, task: Task) -> None:
         raise
     if rotation.stage is RotationStage.OFFERED and task.is_primary:
         await asyncio.to_thread(_sign_in, server, logins)
+
+
+async def written(host: Host, task: Task) -> int | None:
+    """Return an instance's position in the WAL, or None if it does not tell."""
+    try:
+        server = await DatabaseStep(host).server(task)
+        return wal_position(await asyncio.to_thread(server.api, "/patroni"))
+    except (LoggosError, OSError):
+        return None
 
 
 def _sign_in(server: Server, logins: Logins) -> None:

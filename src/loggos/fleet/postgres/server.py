@@ -72,3 +72,9 @@ class Server:
             return bool(self.api("/primary")["role"] == "primary")
         except DatabaseError:
             return False
+
+
+def wal_position(status: Mapping[str, Any]) -> int | None:
+    """Return how far an instance has written or replayed the WAL, if its status from Patroni says."""
+    xlog: Mapping[str, int] = status.get("xlog", {})
+    return xlog.get("location") or xlog.get("replayed_location")

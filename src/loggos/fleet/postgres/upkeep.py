@@ -16,7 +16,7 @@ from loggos.fleet.postgres.modules import Extensions
 from loggos.fleet.postgres.names import member_name
 from loggos.fleet.postgres.postmaster import awaited_position, hasten_shutdown, kill_orphans, position_of
 from loggos.fleet.postgres.programs import DatabaseError
-from loggos.fleet.postgres.server import Server
+from loggos.fleet.postgres.server import Server, wal_position
 
 logger = logging.getLogger("loggos.postgres")
 
@@ -30,6 +30,7 @@ class Upkeep:
     """The launcher calls `check` periodically, and `hand_over` once."""
 
     def __init__(self, instance: Instance, extensions: Extensions) -> None:
+        self.written: int | None = None  # the position in the WAL at the last check
         self._instance = instance
         self._has_run = False
         self._failed_starts = 0
@@ -51,8 +52,10 @@ class Upkeep:
 
     def check(self) -> None:
         """Do what is due. A failure is logged, and the next call tries again."""
+        self.written = None
         try:
             status = self._server.api("/patroni")
+            self.written = wal_position(status)
             self._failed_starts += status["state"] == "start failed"
             if status["state"] == "running":
                 self._has_run = True

@@ -22,6 +22,10 @@ async def enforce(host: Host, task: Task) -> None:
             raise RedisError(f"replica {task.number} has not changed its users yet")
 
 
+async def written(host: Host, task: Task) -> None:
+    """Return None, because asking would cost as much as `enforce`."""
+
+
 async def why_internal_stays(host: Host, name: str) -> str:
     """Return the sentence on the password that is not rotated."""
     return "The password with which its instances sign in to each other stays. No application receives it."

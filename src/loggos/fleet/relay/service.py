@@ -26,7 +26,7 @@ HOLD_S: Final = 30.0  # for which a connection waits for a replica; it covers mo
 CONNECT_S: Final = 2.0
 AVOID_S: Final = 5.0  # for which the others are preferred to a replica that could not be reached
 CHECK_S: Final = 1.0
-STANDBY_CHECK_S: Final = 5.0  # while the primary passes; each check may cost a TLS handshake
+CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved; each check may cost a TLS handshake
 URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
 
@@ -129,7 +129,14 @@ class Service:
         """The time between two checks of a replica that is not the primary."""
         if self._primary is None:
             return CHECK_S
-        return URGENT_CHECK_S if self._primary.failures else STANDBY_CHECK_S
+        return URGENT_CHECK_S if self._primary.failures else CALM_CHECK_S
+
+    @property
+    def primary_interval_s(self) -> float:
+        """The time between two checks of the primary. Each connection also has it checked before it is relayed."""
+        primary = self._primary
+        is_calm = primary and not primary.failures and not (primary.connections and len(self._replicas) > 1)
+        return CALM_CHECK_S if is_calm else CHECK_S
 
     def _check_all(self) -> None:
         for replica in self._replicas.values():
@@ -159,8 +166,11 @@ class Service:
             _pulse(replica.has_verdict)
             replica.wants_check.clear()
             await asyncio.sleep(URGENT_CHECK_S)
-            interval_s = CHECK_S if replica is self._primary else self.standby_interval_s
-            await _wait(replica.wants_check, interval_s - URGENT_CHECK_S)
+            while not replica.wants_check.is_set() and (left_s := self._due_s(replica) - monotonic()) > 0:
+                await _wait(replica.wants_check, min(left_s, CHECK_S))
+
+    def _due_s(self, replica: _Replica) -> float:
+        return replica.checked_s + (self.primary_interval_s if replica is self._primary else self.standby_interval_s)
 
     def _choose_primary(self) -> None:
         passing = (each for each in self._replicas.values() if each.passing_since_s is not None)

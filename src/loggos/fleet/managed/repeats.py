@@ -1,0 +1,29 @@
+"""Spares a costly periodic check of a database while nothing has been written to it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+PASSES_MIN: Final = 2  # a commit becomes visible only after it has been written, and a sign-in may have been under way
+SKIP_S: Final = 60.0  # the longest time without a check
+
+
+class Repeats:
+    """Remembers the state in which a check has passed. A state is read before its check, and None is an unknown one."""
+
+    def __init__(self) -> None:
+        self._state: object = None
+        self._passes = 0
+        self._passed_s = 0.0
+
+    def is_needed(self, state: object, now_s: float) -> bool:
+        """Return whether to check. A check that is not followed by `passed` has failed."""
+        if state is None or state != self._state:
+            self._state = state
+            self._passes = 0
+        return self._passes < PASSES_MIN or now_s - self._passed_s >= SKIP_S
+
+    def passed(self, now_s: float) -> None:
+        """Record that the check has passed."""
+        self._passes += 1
+        self._passed_s = now_s
