@@ -134,6 +134,7 @@ def test_a_standby_is_checked_often_while_the_primary_is_silent():
         one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
         rig.service.update([one, two])
         for verdict, is_urgent in ("", False), ("it did not answer", True), ("", False):
+            rig.service._check_all()
             await rig.answer(one, verdict)
             assert (rig.service.standby_interval_s == URGENT_CHECK_S) == is_urgent
 
@@ -151,6 +152,7 @@ def test_the_primary_is_checked_rarely_only_while_it_passes_and_no_connection_co
         assert rig.service.primary_interval_s == CHECK_S
         rig.service.update([one])
         assert rig.service.primary_interval_s == CALM_CHECK_S
+        rig.service._check_all()
         await rig.answer(one, "it did not answer")
         assert rig.service.primary_interval_s == CHECK_S
 
