@@ -21,7 +21,7 @@ from loggos.fleet.init import frameworks, go, heroku, layout, node, packages, se
 from loggos.fleet.init.command_lines import adapted, bound_to_port
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
-from loggos.fleet.init.variables import EXAMPLE_FILES, Variable, read_examples, read_variables
+from loggos.fleet.init.variables import EXAMPLE_FILES, Variable, declared_variables, read_examples, read_variables
 from loggos.fleet.workloads import RELEASE
 
 IMAGE_ARCHIVE: Final = "image.tar"
@@ -84,7 +84,9 @@ def _add_variables(draft: Draft, root: Project, project: Project) -> None:
         variables = {name: Variable(name, "") for name in examples if project.mentions(rf"\b{name}\b")} | variables
     if project.language == "node":
         layout.add_public_variables(draft, project, has_server=False)
-    storage.add_storage(draft, root, project, variables, examples | read_examples(project, ".env"))
+    storage.add_storage(
+        draft, root, project, declared_variables(project, root) | variables, examples | read_examples(project, ".env")
+    )
     settings.add_settings(draft, project, variables, examples)
     for part in [each for each in (project, root) if each.has(".env")][:1]:
         command = f"loggos secret import {shlex.quote(str(part.folder / '.env'))} --app {draft.name}"
@@ -143,6 +145,9 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
     commands = heroku.read_procfile(project)
     if commands:
         draft.guesses.append(f"The Procfile has the commands: {', '.join(commands)}.")
+    for target, source in project.copies.items():
+        draft.append_command("build", f"cp ./{source} {target}")
+        draft.guesses.append(f"The build copies {source} to {target}, as the Dockerfile does.")
     if project.language != "python":
         draft.put("defaults", "requirements", False, "no Python packages")
     if project.language == "node":
@@ -159,12 +164,27 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
         _add_hook(draft, project, "bin/post_compile")
     for script in [] if project.has("Procfile") or not commands else project.named(_START_SCRIPTS)[:1]:
         draft.warnings.append(f"{script} is not run. If it prepares files or data, add those steps to `build` or `release`.")
+    if commands:
+        _warn_of_templates(draft, project)
     if not commands:
         draft.tables["application"].pop("build", None)
         _add_image(draft, project)
     elif project.has("Dockerfile"):
         draft.guesses.append("The project runs from its folder, without its Dockerfile. To run an image, set `image`.")
     return commands
+
+
+def _warn_of_templates(draft: Draft, project: Project) -> None:
+    """Name each file of settings of which the project has only an example."""
+    for path in project.named(r"[\w.-]*(config|settings|secrets|conf)[\w.-]*"):
+        target = re.sub(r"[._-](example|sample|template|dist|default)(?=(\.\w+)?$)", "", path)
+        name = os.path.basename(target)
+        is_read = project.mentions(
+            rf"import.*\b{name[:-3]}\b|from \S*\b{name[:-3]} " if name.endswith(".py") else re.escape(name)
+        )
+        if "." in name[1:] and target not in project.files and path not in project.copies.values() and is_read:
+            advice = f"If it needs that, copy {path} there, fill it in, and add the line !{name} to {IGNORE_NAME}"
+            draft.warnings.append(f"{is_read} reads {target}, which would not be uploaded. {advice}.")
 
 
 def _add_hook(draft: Draft, project: Project, hook: str) -> None:

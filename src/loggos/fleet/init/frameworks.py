@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from loggos.fleet.code.requirements import application_source
-from loggos.fleet.init import node, packages
+from loggos.fleet.init import heroku, node, packages
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.ports import SERVES, listening
 from loggos.fleet.init.project import Project, module_name
@@ -25,7 +25,7 @@ _ASGI_SERVERS: Final = {
     "granian": "granian --interface asgi",
 }
 _INSTANCE: Final = r"^(\w+)(?: *:[^=\n]+)? *= *(?:\w+\.)?(?:{})\("
-_FACTORIES: Final = r"(?:create|make|get|init|build|start)_app(?:lication)?"
+_FACTORIES: Final = r"(?:create|make|get|init|initiali[sz]e|build|start|setup)_(?:\w+_)?app(?:lication)?"
 _ENTRY: Final = re.compile(r"(?i)(^|/)\W*(\w+_)?(app|main|home|hello|index|server|[aw]sgi)\.py$")
 # What the entry point of each has, and its command.
 _DATA_APPLICATIONS: Final = {
@@ -77,7 +77,7 @@ def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
     root = str(draft.get("defaults.env", "PYTHONPATH")) or django_root(project)
     enter = _enter_django(project)
     for path, found in project.search(_INSTANCE.format("Celery")):
-        celery = f"{enter}celery --app {module_name(path, root)}:{found[1]}"
+        celery = f"{enter}celery --app {shlex.quote(module_name(path, root))}:{found[1]}"
         commands["worker"] = f"{celery} worker"
         if any(project.search("(?i)beat_schedule|add_periodic_task")):
             commands["beat"] = f"{celery} beat"
@@ -108,7 +108,7 @@ def _data_application(draft: Draft, project: Project) -> dict[str, str]:
             if name == "Dash" and (server := re.search(r"(?m)^(\w+) *= *\w+\.server$", project.modules[path])):
                 root = _import_root(draft, project, path)
                 program = _server(project, _WSGI_SERVERS) or "gunicorn"
-                return {WEB: f"{program} {module_name(path, root)}:{server[1]}"}
+                return {WEB: f"{program} {shlex.quote(module_name(path, root))}:{server[1]}"}
             command = template.format(shlex.quote(path))
             is_fixed = template.endswith("python {}") and re.search(r"port *= *\d", project.modules[path])
             return {WEB: listening(draft, project, command) if is_fixed else command}
@@ -121,6 +121,8 @@ def _script(draft: Draft, project: Project) -> dict[str, str]:
     if not path or not application_source(project.folder.resolve()):
         return {}
     draft.guesses.append(f"{path} starts a web server.")
+    if "/" in path and not _import_root(draft, project, path):
+        draft.add_variable("PYTHONPATH", ".", "where the project's modules are")
     return {WEB: listening(draft, project, f"python {shlex.quote(path)}")}
 
 
@@ -173,7 +175,7 @@ def _django(draft: Draft, project: Project, root: str) -> dict[str, str]:
         asgi_server = "daphne"
     if path := entries.get("asgi" if asgi_server else "wsgi"):
         server = asgi_server or _server(project, _WSGI_SERVERS) or "gunicorn"
-        commands[WEB] = f"{_enter_django(project)}{server} {module_name(path, root)}:application"
+        commands[WEB] = f"{_enter_django(project)}{server} {shlex.quote(module_name(path, root))}:application"
         draft.guesses.append(f"This is a Django project. {path} serves it, and each release runs its migrations.")
     return commands
 
@@ -181,25 +183,29 @@ def _django(draft: Draft, project: Project, root: str) -> dict[str, str]:
 def _other_web(draft: Draft, project: Project) -> dict[str, str]:
     kinds = (("FastAPI|Starlette|Litestar|Quart", _ASGI_SERVERS, "uvicorn"), ("Flask", _WSGI_SERVERS, "gunicorn"))
     for classes, servers, usual in kinds:
-        if not any(project.search(rf"\b({classes})\(")):
+        if not any(project.search(rf"\b({classes})\(|^class \w+\(({classes})\)")):
             continue
-        instances = list(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}")))
-        instances.sort(key=lambda each: (each[1][1] != "app", not _ENTRY.search(each[0])))
+        makers = project.search(rf"^class (\w+)\((?:{classes})\)|^def (\w+)\(.*\) *-> *(?:\w+\.)?(?:{classes}):")
+        own = "".join(f"|{found[1] or found[2]}" for _, found in makers)
+        instances = list(project.search(_INSTANCE.format(f"{classes}|{_FACTORIES}{own}")))
+        instances.sort(key=lambda each: (each[1][1] not in ("app", "application"), not _ENTRY.search(each[0])))
         for path, found in instances or project.search(rf"^def ({_FACTORIES})\("):
             server = _server(project, servers) or usual
             server += _socket_options(project) if server == "gunicorn" else ""
             folder = _working_folder(project, path)
             target = f"{module_name(path, folder or _import_root(draft, project, path))}:{found[1]}"
-            called = {"uvicorn": f"--factory {target}", "waitress-serve": f"--call {target}"}.get(server, f"'{target}()'")
+            option = "" if instances else {"uvicorn": "--factory ", "waitress-serve": "--call "}.get(server, "")
+            named = option + shlex.quote(target if instances or option else f"{target}()")
             draft.guesses.append(f"`{found[1]}` in {path} is the web application.")
             enter = folder and f"cd {shlex.quote(folder)} && "
-            return {WEB: f"{enter}{server} {target if instances else called}", **_migrations(draft, project, target)}
+            return {WEB: f"{enter}{server} {named}", **_migrations(draft, project, target)}
     return {}
 
 
 def missing_migrations(draft: Draft, project: Project, commands: dict[str, str]) -> dict[str, str]:
     """Return a release command for a Procfile that leaves the migrations to the user, since the database starts empty."""
-    scripts = project.texts("app.json", "bin/post_compile", *re.findall(r"\b\w[\w/-]*\.sh\b", str(commands)))
+    scripts = project.texts("bin/post_compile", *re.findall(r"\b\w[\w/-]*\.sh\b", str(commands)))
+    scripts += heroku.read_app_json(project).scripts.dokku.get("predeploy", "")
     if RELEASE in commands or re.search(r"migrate|upgrade|flask deploy", " ".join([scripts, *commands.values()])):
         return {}
     if manage_command(project):
@@ -211,7 +217,7 @@ def missing_migrations(draft: Draft, project: Project, commands: dict[str, str])
 
 def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
     if project.requires("flask-migrate") and project.has("migrations/env.py"):
-        command = f"flask --app {target} db upgrade"
+        command = f"flask --app {shlex.quote(target)} db upgrade"
     elif scripts := [name for name in project.named(r"pre_?start\.sh") if "alembic upgrade" in project.text(name)]:
         command = f"PYTHONPATH=. bash -e {shlex.quote(scripts[0])}"
     elif files := project.named(r"alembic\.ini"):

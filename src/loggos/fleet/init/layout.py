@@ -19,7 +19,7 @@ _MANIFESTS: Final = r"requirements(\.txt|/\w+\.txt)|pyproject\.toml|Pipfile|setu
 _PYTHON_SERVER: Final = r"^\s*(import|from) (django|fastapi|flask|starlette|litestar|quart|streamlit|gradio|dash|aiohttp)\b"
 _SERVES_BUILD: Final = (
     r"""(?i)(static|send_?file|embed|front|client|\bweb|\bui\b|\.\./).*(?<=["'/ :])(dist|build|out)(["'/]|$)"""
-    r"""|["']dist["']|django_vite|webpack_loader"""
+    r"""|["']dist["']|django_vite|webpack_loader|go:embed .*\b(static|public)\b"""
 )
 _READS_PACKAGES: Final = r"node_modules|\bnpm\.finders"
 _PUBLIC: Final = re.compile(r"(VITE|NEXT_PUBLIC|NUXT_PUBLIC|REACT_APP|VUE_APP|PUBLIC(?!_URL)|GATSBY)_\w+")
@@ -109,7 +109,7 @@ def add_frontend(draft: Draft, root: Project, server: Project, frontend: Project
     is_site = (
         frontend.has("index.html") or frontend.has("public/index.html") or frontend.requires(*node.RENDERERS, "@angular/cli")
     )
-    builds_elsewhere = re.search(r"outDir:.*(\.\./|static)", frontend.texts("vite.config.*"))
+    builds_elsewhere = re.search(r"out(put)?Dir:.*(\.\./|static)", frontend.texts("vite.config.*", "vue.config.*"))
     command = ""
     if is_site and not builds_elsewhere and not server.mentions(_SERVES_BUILD):
         command = node.site_command(draft, frontend, steps)

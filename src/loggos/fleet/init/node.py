@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from typing import Final
@@ -24,6 +25,8 @@ _SINGLE_PAGE: Final = ("react-scripts", "@angular/cli", "@vue/cli-service", "vit
 _PRISMA_LOCKS: Final = ("prisma/migrations/*.toml", "*/prisma/migrations/*.toml")
 _ADDRESS: Final = "--host $LOGGOS_HOST --port $PORT"
 _FILE_SERVER: Final = ".file-server"  # the folder into which the build installs sirv
+# Yarn 1 downloads from the addresses in its lock, whichever registry the node has. The lock's hashes are still checked.
+_TO_OWN_REGISTRY: Final = r"""url=$(npm config get registry) && echo "s#https://[a-z]*.yarnpkg.[a-z]*#${url%/}#" | sed -i -f -"""
 _DEVELOPMENT_SERVER: Final = re.compile(
     r"\b(vite|(react-scripts|craco|docusaurus) start|(ng|nx|webpack|service) serve|\w+ dev)\b"
 )
@@ -42,8 +45,11 @@ def is_workspace(root: Project) -> bool:
 
 def build_steps(draft: Draft, project: Project, root: Project) -> list[str]:
     """Return the commands that install and build a package. `root` is the repository, which may be its workspace."""
-    tool, install = _package_manager(root if is_workspace(root) else project)
+    owner = root if is_workspace(root) else project
+    tool, install = _package_manager(owner)
     steps = [("CYPRESS_INSTALL_BINARY=0 " if project.requires("cypress") else "") + install]
+    if " yarn@1" in tool and "yarnpkg" in _head(owner, "yarn.lock"):
+        steps.insert(0, f"{_TO_OWN_REGISTRY} {shlex.quote(os.path.relpath(owner.folder / 'yarn.lock', project.folder))}")
     if project.requires("prisma"):
         steps.append("npx prisma generate")
     if script := build_script(project):
@@ -80,7 +86,7 @@ def _head(project: Project, lock: str) -> str:
     if not project.has(lock):
         return ""
     with (project.folder / lock).open(errors="replace") as file:
-        return file.read(400)
+        return file.read(4000)
 
 
 def add_node(draft: Draft, project: Project, root: Project, commands: dict[str, str]) -> dict[str, str]:

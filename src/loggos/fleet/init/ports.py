@@ -21,7 +21,7 @@ _FLAG: Final = (  # of Go's flag package, of Cobra, and of argparse
 _FIXED: Final = (
     r"""(?:listen|Listen\w*|Run|Start)\(\s*["']?(?:[\w.]*:)?(?!6060)(\d{2,5})\b""",  # 6060 is for Go's profiler.
     r"""(?:Addr|addr)\w*\s*(?::=|=|:)\s*"[\w.]*:(\d{2,5})\"""",
-    r"""(?i)\b(?:server_?|http_?|default_?)?port\s*(?::=|=|:)\s*["']?:?(?!5432|6379|3306|587|465|25\b)(\d{2,5})\b""",
+    r"""(?i)\b(?:server_?|http_?|default_?)?port\s*(?::=|=|:)\s*["']?:?(?!5432|6379|3306|587|465|2[125]\b)(\d{2,5})\b""",
 )
 _LOOPBACK: Final = r"""(?:listen|Listen\w*|Run|Start|Addr:|run)\(?[^\n=(]{0,40}=? *["'](?:localhost|127\.0\.0\.1)[:"']"""
 
@@ -56,6 +56,10 @@ def listening(draft: Draft, project: Project, command: str) -> str:
     settings = project.texts("config.y*ml", "config.toml", "config/config.*ml", "configs/config.*ml")
     ports = [(path, int(found[1])) for pattern in _FIXED for path, found in project.search(pattern)]
     ports += [("its configuration", int(port)) for port in re.findall(_FIXED[-1], settings)]
+    for port in re.findall(r"(?m)^EXPOSE +(\d{2,5})\b", project.texts("Dockerfile"))[
+        :1
+    ]:  # It tells which of the code's numbers it is.
+        ports = [(path, int(port)) for path, _ in project.search(rf"(?i)(port|addr|listen).*\b{port}\b")] + ports
     for path, port in (each for each in ports if 0 < each[1] < 65536):
         draft.put(f"service.{WEB}", "port", port, f"fixed in {path}")
         cost = "the proxy has that port by default" if port == PROXY_PORT else "a node can run only one replica at a time"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path, PurePosixPath
 from typing import Any, Final, Literal
@@ -17,6 +19,7 @@ from loggos.lib.tabular.text import read_small_text
 Language = Literal["python", "node", "go"]
 MODULES_MAX: Final = 2_000  # that are searched, from the top down; entry points and settings are near the top
 MODULE_BYTES_MAX: Final = 256 << 10  # A larger one is generated.
+LINE_CHARS_MAX: Final = 2_000  # that are searched; the time of some patterns grows with the square of this
 SETTINGS_MODULE: Final = "fleet_settings"  # that `init` writes for Django
 _SOURCES: Final = {"python": r".*\.py", "node": r".*\.([cm]?[jt]sx?|vue|svelte|astro|prisma)|bin/www", "go": r".*\.go"}
 _NOT_DEPLOYED: Final = re.compile(
@@ -47,16 +50,32 @@ class Project:
 
     def has(self, name: str) -> bool:
         """Return whether the file exists."""
-        return (self.folder / name).is_file()
+        return os.path.isfile(self.folder / name)
 
     def text(self, name: str) -> str:
         """Return a file's text, or "" if it does not exist."""
         return read_small_text(self.folder / name) if self.has(name) else ""
 
     def texts(self, *patterns: str) -> str:
-        """Return the text of all files that match a glob pattern."""
-        paths = [path for pattern in patterns for path in sorted(self.folder.glob(pattern)) if path.is_file()]
-        return "\n".join(map(read_small_text, paths))
+        """Return the text of all files that match a glob pattern, without those that are not text, such as an encrypted .env."""
+        texts = []
+        for path in (path for pattern in patterns for path in sorted(self.folder.glob(pattern)) if path.is_file()):
+            with suppress(InputError):
+                texts.append(read_small_text(path))
+        return "\n".join(texts)
+
+    @cached_property
+    def copies(self) -> dict[str, str]:
+        """The source of each module that only the Dockerfile puts in place, such as the settings for production."""
+        copies = {}
+        for source, target in re.findall(
+            r"(?m)^COPY +(?:--chown\S+ +)?(?:\./)?([\w./-]+) +([\w./-]+) *$", self.texts("Dockerfile")
+        ):
+            target = re.sub(r"^(\.|/app|/code|/usr/src/app)/", "", target)
+            is_module = re.match(r"\w", target) and ".." not in target and re.fullmatch(_SOURCES[self.language], target)
+            if is_module and source in self.files and target not in self.files and (self.folder / target).parent.is_dir():
+                copies[target] = source
+        return copies
 
     @cached_property
     def scripts(self) -> list[str]:
@@ -104,7 +123,9 @@ class Project:
         if self.language == "node":
             names = [name for name in names if not _BROWSER_CODE.search(name)]
         comment = re.compile(r"(?m)^[ \t]*#.*" if self.language == "python" else r"(?m)^[ \t]*(//(?!go:)|/?\* ).*")
-        return {name: comment.sub("", (self.folder / name).read_text("utf-8-sig", "replace")) for name in names[:MODULES_MAX]}
+        sources = self.copies | {name: name for name in names[:MODULES_MAX]}
+        texts = {name: (self.folder / source).read_text("utf-8-sig", "replace") for name, source in sources.items()}
+        return {name: _bounded(comment.sub("", text)) for name, text in texts.items()}
 
     def search(self, pattern: str) -> Iterator[tuple[str, re.Match[str]]]:
         """Yield each match in the modules, with its module's path."""
@@ -129,6 +150,11 @@ class Project:
             names = "|".join(map(re.escape, packages))
             return re.search(rf"(?m)/({names})(/v\d+)? v\S+$", self._requirements) is not None
         return lists(self._requirements, *packages)
+
+
+def _bounded(text: str) -> str:
+    """Return source code without long lines and runs of empty ones, which would make a search take minutes."""
+    return re.sub(r"\n\n\n+", "\n\n", "\n".join(line[:LINE_CHARS_MAX].rstrip() for line in text.split("\n")))
 
 
 def lists(text: str, *packages: str) -> bool:

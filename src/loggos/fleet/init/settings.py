@@ -17,7 +17,7 @@ from loggos.fleet.secrets.variables import variable_problem
 _SIGNING_KEY: Final = re.compile(
     r"((DJANGO|FLASK|APP|JWT|SESSION|COOKIE|CSRF|(NEXT|BETTER_)?AUTH|ACCESS|REFRESH|TOKEN|SECURITY|RESET|PASSWORD|VERIFICATION)_)*"
     r"(SECRET(_?KEY)?|SIGNING_KEY)"
-    r"|SECURITY_PASSWORD_SALT|(JWT|SESSION)_KEY"
+    r"|(SECURITY_PASSWORD|HASH(ING)?)_SALT|(JWT|SESSION)_KEY"
 )
 _OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
 _USERS_OWN: Final = re.compile(r"SECRET|CREDENTIAL|(PASS|PASSWORD|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$")
@@ -42,7 +42,7 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
             draft.add_secret(name, is_generated=True)
         elif (value := _usual_value(draft, variable, is_needed)) is not None:
             draft.add_variable(name, json.dumps([value]) if variable.is_json else value)
-        elif is_needed and example and not _USERS_OWN.search(name) and not _PLACEHOLDER.search(example):
+        elif is_needed and example and not _is_users_own(name, example):
             if variable.is_required or example.lower() not in ("true", "1"):  # An example often turns on aids for development.
                 draft.add_variable(name, example, "from the project's example")
         elif variable.is_required:
@@ -61,6 +61,10 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         static_files.serve(draft, project)
 
 
+def _is_users_own(name: str, example: str) -> bool:
+    return example.lower() not in ("true", "false") and bool(_USERS_OWN.search(name) or _PLACEHOLDER.search(example))
+
+
 def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | None:
     name = variable.purpose
     is_local = "//localhost" in (variable.default or "")
@@ -77,6 +81,7 @@ def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | Non
     if not variable.is_required:
         return None
     usual = {r"(\w+_)?DEBUG": "0", "(PROJECT|APP)_NAME": draft.name, "(APP_)?ENV(IRONMENT)?": "production"}
+    usual["HOSTNAME"] = draft.host
     usual["(JWT_)?ALGORITHM"] = "HS256"  # the one that takes a generated key
     return next((value for pattern, value in usual.items() if re.fullmatch(pattern, name)), None)
 
@@ -91,6 +96,9 @@ def _choose_django_settings(draft: Draft, project: Project) -> None:
         else:
             advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
             draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
+    defaults = static_files.default_settings(project)
+    if len(served := {module for module, is_served in defaults if is_served}) == 1 < len(dict(defaults)):
+        draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
     if not project.mentions("DJANGO_SETTINGS_MODULE") and (path := project.mentions(r"^INSTALLED_APPS\b")):
         draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "no module names the settings")
 

@@ -52,7 +52,11 @@ def _settings_module(draft: Draft, project: Project) -> str:
         return ""
     if draft.has_variable(_VARIABLE):
         return str(draft.get("defaults.env", _VARIABLE))
-    defaults = list(project.search(rf"""setdefault\(\s*["']{_VARIABLE}["'],\s*["']([\w.]+)["']"""))
-    of_server = {found[1] for _, found in defaults if re.search(r"get_[aw]sgi_application\(", found.string)}
-    modules = of_server or {found[1] for _, found in defaults}
-    return modules.pop() if len(modules) == 1 else ""
+    modules = dict(default_settings(project))
+    return next(iter(modules)) if len(modules) == 1 else ""
+
+
+def default_settings(project: Project) -> list[tuple[str, bool]]:
+    """Return the settings that each entry point takes by default, and whether that is the server's."""
+    defaults = project.search(rf"""setdefault\(\s*["']{_VARIABLE}["'],\s*["']([\w.]+)["']""")
+    return [(found[1], re.search(r"get_[aw]sgi_application\(", found.string) is not None) for _, found in defaults]

@@ -10,7 +10,7 @@ from typing import Final
 from loggos.fleet.init import packages
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
-from loggos.fleet.init.variables import FOR_DEVELOPERS, Variable
+from loggos.fleet.init.variables import COMPOSE_FILES, FOR_DEVELOPERS, Variable
 
 _POSTGRES_DRIVERS: Final = (
     "psycopg", "psycopg2", "psycopg2-binary", "asyncpg", "pg8000", "pg", "postgres", "pg-promise", "pq", "pgx", "pgdriver",
@@ -27,7 +27,6 @@ _REDIS_CLIENTS: Final = (
     "redis", "valkey", "celery[redis]", "dramatiq[redis]", "rq", "django-rq", "django-redis", "channels-redis", "arq",
     "ioredis", "bullmq", "go-redis",
 )  # fmt: skip
-_COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
 _DATABASE: Final = r"(?!\w*(?:TEST|MYSQL|MONGO|REDIS|SQLITE|REPLICA|VECTOR))(?:\w+_)?(?:DATABASE|DB|POSTGRES(?:QL)?|PG|SQL)_{0,2}"
 _URL: Final = re.compile(f"{_DATABASE}(A?SYNC_)?(URL|URI|DSN|SOURCE|CONNECTION_STRING)")
 _ENGINE: Final = re.compile(r"DB|(\w+_)?(DB|DATABASE|SQL)_+(ENGINE|TYPE|DRIVER|DIALECT|CLIENT)")
@@ -42,7 +41,7 @@ _SQLITE_FILE: Final = (
     r"""|(?:sqlite(?:\+\w+)?:///|(?:connect|Open|Database)\((?:"sqlite3?", *)?["'])"""
     r"""(?:\./)?([\w-][\w./-]*\.(?:db|sqlite3?))["'?]"""
 )
-_SQLITE_VARIABLE: Final = re.compile(r"(?!MYSQL|POSTGRES|\w*GEO)(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
+_SQLITE_VARIABLE: Final = re.compile(r"(?!MYSQL|POSTGRES|\w*GEO|\w*TEST)(\w+_)?(SQLITE|DB|DATABASE)_(PATH|FILE|LOCATION)")
 _MANUAL_SCHEMA: Final = (
     r"""^if __name__ == .*\n(?:[ \t].*\n|\n){0,8}?.*(create_all|init_db|create_tables)\(|command\(["']init.?db"""
 )
@@ -51,15 +50,19 @@ _VOLUME: Final = "$LOGGOS_VOLUME_DATA"
 
 def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
     """Provide the variables of databases. `hints` are the values that the project gives them for development."""
-    compose = root.texts(*_COMPOSE_FILES) + project.texts(*_COMPOSE_FILES)
+    compose = root.texts(*COMPOSE_FILES) + project.texts(*COMPOSE_FILES)
     urls = [name for name in variables if _URL.fullmatch(name)]
-    is_implied = draft.withdraw_secret("DATABASE_URL") or project.mentions(_READS_DATABASE_URL)
+    is_deployed_with = draft.withdraw_secret("DATABASE_URL") or re.search(r"(?m)^\s*image:.*\bpostg(res|is)", compose)
+    is_implied = (is_deployed_with and project.has("app.json")) or project.mentions(_READS_DATABASE_URL)
     urls += ["DATABASE_URL"] if is_implied and "DATABASE_URL" not in urls else []
     parts = {name: part for name in variables for part, ends in _PARTS.items() if re.fullmatch(f"{_DATABASE}({ends})", name)}
+    if "PORT" in parts.values() and "HOST" not in parts.values():  # Beside a port, an address is only the host.
+        parts |= {name: "HOST" for name in variables if re.fullmatch(f"{_DATABASE}ADDR(ESS)?", name)}
     has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
+    can_add_driver = is_deployed_with and project.language == "python"
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
     sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
-    if (urls or "HOST" in parts.values()) and (has_driver or not (other or sqlite)):
+    if (urls or "HOST" in parts.values()) and (has_driver or can_add_driver or not (other or sqlite)):
         name = "postgres" if "service.db" in draft.tables else "db"
         written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
         schemes = {url: _scheme(project, written.get(url) or (url in variables and variables[url].default) or "") for url in urls}
@@ -92,9 +95,11 @@ def _warn_of_files(draft: Draft, project: Project, *, has_sqlite: bool) -> None:
             f"{uploads} keeps uploads on the local disk, which each restart empties: use `bucket` or `volumes`."
         )
     kept = re.search(r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* (\S*/data)(?!\S)""", project.text("Dockerfile"))
-    if kept and not uploads and not has_sqlite:
+    places = [f"The Dockerfile keeps data in {kept[1] or kept[2]}"] if kept else []
+    places += [f"{path} may keep data in ./data" for path, _ in project.search(r"""(\|\||=) *["']\./data/?["']""")]
+    if places and not uploads and not has_sqlite:
         advice = f'Add volumes = ["data"], and keep those files in {_VOLUME}'
-        draft.warnings.append(f"The Dockerfile keeps data in {kept[1] or kept[2]}, and each restart LOSES local files. {advice}.")
+        draft.warnings.append(f"{places[0]}, and each restart LOSES local files. {advice}.")
 
 
 def _scheme(project: Project, example: str) -> str:
@@ -180,10 +185,12 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str]) ->
     found = re.search(_SQLITE_FILE, project.modules[path])
     steps = []
     for name in names:
+        is_shared = _URL.fullmatch(name) or name == min(filter(_SQLITE_VARIABLE.fullmatch, names), key=len)
+        file = "db.sqlite3" if is_shared else f"{name.lower()}.sqlite3"
         schemes = {"python": f"sqlite{'+aiosqlite' * project.requires('aiosqlite')}:///", "node": "file:", "go": ""}
         scheme = schemes[project.language] if _URL.fullmatch(name) else ""
-        steps.append(f"export {name}={scheme}{_VOLUME}/db.sqlite3")
-        draft.add_variable(name, f"{scheme}db.sqlite3", f"for the build; {WEB} has its own")
+        steps.append(f"export {name}={scheme}{_VOLUME}/{file}")
+        draft.add_variable(name, f"{scheme}{file}", f"for the build; {WEB} has its own")
     if not names and found and (file := _sqlite_path(project, path, found)):
         kept = f"{_VOLUME}/{posixpath.basename(file)}"
         steps = [f"mkdir -p {shlex.quote(folder)}"] if (folder := posixpath.dirname(file)) else []
@@ -191,6 +198,7 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str]) ->
         steps += [f"ln -sf {kept} {shlex.quote(file)}"]
     if steps and table in draft.tables:
         draft.put(table, "volumes", ["data"], "has the SQLite file")
+        draft.remark(table, "Keep one replica: each would have a database of its own.")
         advice = "It has one copy, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
         draft.warnings.append(f"{path} uses SQLite, whose file is on a volume of {WEB}. {advice}.")
     else:

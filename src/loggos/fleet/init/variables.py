@@ -7,6 +7,7 @@ import io
 import re
 import warnings
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dotenv.parser import parse_stream
@@ -14,19 +15,23 @@ from dotenv.parser import parse_stream
 from loggos.fleet.init.project import Project
 from loggos.fleet.secrets.variables import is_variable
 
-FOR_DEVELOPERS: Final = re.compile(r"(^|/)(dev(elop(ment)?)?|local|test(ing)?|ci|staging)(_?settings|_base)?\.py$")
+FOR_DEVELOPERS: Final = re.compile(
+    r"(^|/)(dev(elop(ment)?)?|local|test(ing)?|ci|staging)(_?settings|_base)?\.py$|[._](example|sample)\.py$"
+)
 EXAMPLE_FILES: Final = tuple(
     name for word in ("example", "sample", "template", "dist") for name in (f".env?{word}", f"env.{word}", f"{word}.env")
 )
+COMPOSE_FILES: Final = ("compose.y*ml", "docker-compose.y*ml")
 _NAME: Final = r"([A-Z][A-Z0-9_]+)"
 # os.environ, django-environ, environs, python-decouple, Starlette, and a project's own functions such as env_bool
 _PYTHON_READER: Final = re.compile(r"(\w+\.)*\w*env\w*(\.\w+)?|(decouple\.)?config(\.\w+)?", re.IGNORECASE)
 _RAISING_READER: Final = re.compile(r"env(\.(?!get)\w+)?|(decouple\.)?config")
 _FALLBACK: Final = r"""(?:["']\]?!? *(?:\|\||\?\?|,)|!? *(?:\|\||\?\?))\s*(?:["'`]([^"'`\n]*)|(?=\S))"""
 _SCHEMA: Final = r"(?:(?:z|Joi)\b|(?:str|num|bool|port|host|url)\()"  # Zod, Joi and envalid
+_NODE_READER: Final = r"\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[a-z]Env\w*\(|[cC]onfig\w*\.get\w*(?:<\w+>)?\("
 _PATTERNS: Final = {
     "python": rf"""(?:env\w*(?:\.\w+)?[(\[]|(?<!\.)config(?:\.\w+)?[(\[])\s*["']{_NAME}(?=["'])""",
-    "node": rf"""(?:\b[eE]nv\w*(?:\.get\(|\.|\[|\()|[cC]onfig\w*\.get\w*(?:<\w+>)?\(|^\s+(?=\w+: *{_SCHEMA}))["']?{_NAME}\b""",
+    "node": rf"""(?:{_NODE_READER}|^\s+(?=\w+: *{_SCHEMA}))["']?{_NAME}\b""",
     "go": rf"""(?:(?:[eE]nv|viper\.)\w*(?:\.\w+)?\(|(?:env|envconfig|mapstructure):|^\s*(?="\w+":))"{_NAME}(?=[",])""",
 }
 
@@ -49,7 +54,9 @@ class Variable(NamedTuple):
 
 def read_variables(project: Project) -> dict[str, Variable]:
     """Return the variables by name. One is required if any place requires it."""
-    found = list(_python_variables(project)) if project.language == "python" else []
+    found: list[Variable] = []
+    with suppress(RecursionError):  # The patterns below still find the names.
+        found += _python_variables(project) if project.language == "python" else ()
     for path, match in project.search(f"{_PATTERNS[project.language]}({_FALLBACK})?"):  # also for a later Python's syntax
         line = match.string[match.start() : match.end() + 200].partition("\n")[0]
         is_demanded = re.search(r"\brequired\b|OrThrow|: *z\.", line) and not re.search(r"(?i)default|optional|false", line)
@@ -73,6 +80,14 @@ def read_examples(project: Project, *patterns: str) -> dict[str, str]:
     """Return the variables of .env files, without the lines that are wrong."""
     bindings = parse_stream(io.StringIO(project.texts(*patterns)))
     return {each.key: each.value or "" for each in bindings if each.key and is_variable(each.key)}
+
+
+def declared_variables(project: Project, root: Project) -> dict[str, Variable]:
+    """Return those that Compose or an example sets and that the code has as a string, however it reads them."""
+    texts = "\n".join(each.texts(*EXAMPLE_FILES, *COMPOSE_FILES) for each in (root, project))
+    names = set(re.findall(rf"(?m)^[ \t#-]*{_NAME}[=:]", texts))
+    quoted = project.search(rf"""["'`]{_NAME}["'`]""")
+    return {found[1]: Variable(found[1], path) for path, found in quoted if found[1] in names and not FOR_DEVELOPERS.search(path)}
 
 
 def _python_variables(project: Project) -> Iterator[Variable]:
