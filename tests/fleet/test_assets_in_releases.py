@@ -1,4 +1,4 @@
-"""A static site on a real node: its pages get their style sheets through releases, and a visitor's cookie hides no fault."""
+"""Sites on real nodes: their pages get their assets through releases, and a visitor's cookie hides no fault."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -36,6 +36,36 @@ class Handler(http.server.SimpleHTTPRequestHandler):
 
 http.server.ThreadingHTTPServer((os.environ["LOGGOS_HOST"], int(os.environ["PORT"])), Handler).serve_forever()
 """
+EMBEDDING_FLEET = """
+[application]
+name = "shop"
+
+[service.web]
+command = "python server.py"
+route = "shop.example"
+healthy_after = "{healthy_after}"
+{more}
+"""
+EMBEDDING_SERVER = """
+import http.server, os
+
+FILES = {
+    "/": ("text/html", '<script type="module" src="/assets/index-DIGEST.js"></script>'),
+    "/assets/index-DIGEST.js": ("text/javascript", 'onclick = () => import("./lazy-DIGEST.js")'),
+    "/assets/lazy-DIGEST.js": ("text/javascript", "DIGEST"),
+}
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path not in FILES:
+            return self.send_error(500 if self.path == "/cart" and IS_BROKEN else 404)
+        self.send_response(200)
+        self.send_header("Content-Type", FILES[self.path][0])
+        self.end_headers()
+        self.wfile.write(FILES[self.path][1].encode())
+
+http.server.ThreadingHTTPServer((os.environ["LOGGOS_HOST"], int(os.environ["PORT"])), Handler).serve_forever()
+"""
 FIRST, SECOND, THIRD = "0a1b2c3d4e5f", "1a2b3c4d5e6f", "2a3b4c5d6e7f"
 
 
@@ -55,7 +85,7 @@ def test_pages_get_their_assets_through_a_release_a_revert_and_a_failed_trial(tm
             def visit():
                 is_done = command.done()
                 if (page := visitor.get("/cart")).status_code != 500:
-                    # The assets of a failed release last for only a few seconds.
+                    # This page is no HTML, so the proxy may not know the style sheet of the release that fails.
                     assert style_sheet(page.raise_for_status().text) == 200 or page.text == THIRD
                     seen.extend([page.text] * (seen[-1:] != [page.text]))
                 return is_done
@@ -82,3 +112,38 @@ def test_pages_get_their_assets_through_a_release_a_revert_and_a_failed_trial(tm
         done, seen = visit_during("apply")
         assert THIRD in seen
         assert done.returncode == 1 and "returned 5xx" in done.stdout + done.stderr, done
+
+
+@pytest.mark.slow
+def test_embedded_assets_that_nobody_has_requested_outlast_their_release_until_they_are_withdrawn(tmp_path):
+    def apply(digest, healthy_after="2s", more=""):
+        server = EMBEDDING_SERVER.replace("DIGEST", digest).replace("IS_BROKEN", str(digest == THIRD))
+        write_files(tmp_path, {"fleet.toml": EMBEDDING_FLEET.format(healthy_after=healthy_after, more=more), "server.py": server})
+        return fleet.cli("fleet", "apply", cwd=tmp_path, check=digest != THIRD)
+
+    def get(path):
+        return httpx.get(fleet.proxies[0] + path, headers={"Host": "shop.example"}, timeout=DEADLINE_S, trust_env=False)
+
+    def available():
+        """Return the releases whose lazy chunks are served once a single replica is left."""
+        wait_for(lambda: [one["state"] for one in fleet.tasks("shop.web") if one["state"] != "ended"] == ["ready"], "one replica")
+        return [digest for digest in (FIRST, SECOND, THIRD) if get(f"/assets/lazy-{digest}.js").text == digest]
+
+    with running_fleet(1) as fleet, ThreadPoolExecutor(1) as pool:
+        fleet.command_s = 240
+        apply(FIRST)
+        apply(SECOND)
+        assert available() == [FIRST, SECOND]
+        fleet.cli("fleet", "revert", "shop", cwd=tmp_path)
+        assert available() == [FIRST, SECOND]
+
+        failing = pool.submit(apply, THIRD, "3m")
+        wait_for(lambda: get("/cart") and failing.done(), "the trial", fleet.command_s, poll_s=0.02)
+        assert failing.result().returncode == 1
+        assert available() == [FIRST, SECOND, THIRD]
+
+        apply(SECOND, more="assets = false")
+        assert available() == [SECOND]
+        apply(FIRST, more="singleton = true")
+        apply(SECOND, more="singleton = true")  # the replica stops before its successor starts
+        assert available() == [FIRST, SECOND]

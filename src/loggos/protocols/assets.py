@@ -9,12 +9,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_TYPES: Final = "m?js|css|wasm|woff2?|[ot]tf|eot|svg|png|jpe?g|gif|webp|avif|ico|mp[34]|webm|ogg|wav|glb|webmanifest"
+TYPES: Final = "m?js|css|wasm|woff2?|[ot]tf|eot|svg|png|jpe?g|gif|webp|avif|ico|mp[34]|webm|ogg|wav|glb|webmanifest"
 _VARIANTS: Final = r"(?:\.map)?(?:\.gz|\.br|\.zst)?"
-_ASSET: Final = re.compile(rf"\.(?:{_TYPES}){_VARIANTS}\Z", re.IGNORECASE)
+_ASSET: Final = re.compile(rf"\.(?:{TYPES}){_VARIANTS}\Z", re.IGNORECASE)
 _HEXADECIMAL: Final = re.compile(r"(?:\A|[._~-])(?=[0-9]*[a-f])[0-9a-f]{8,}[._]")  # digits alone may be a date
-_OF_DJANGO: Final = re.compile(rf"\.[0-9a-f]{{12}}\.(?:{_TYPES}|json|html|txt|xml|pdf){_VARIANTS}\Z")
-_SHORT: Final = re.compile(rf"(?:\A|[.-])([A-Za-z0-9_-]{{8}}|[0-9]{{9,}})(?:\.chunk|\.bundle|\.min)?\.(?:{_TYPES}){_VARIANTS}\Z")
+_OF_DJANGO: Final = re.compile(rf"\.[0-9a-f]{{12}}\.(?:{TYPES}|json|html|txt|xml|pdf){_VARIANTS}\Z")
+_SHORT: Final = re.compile(rf"(?:\A|[.-])([A-Za-z0-9_-]{{8}}|[0-9]{{9,}})(?:\.chunk|\.bundle|\.min)?\.(?:{TYPES}){_VARIANTS}\Z")
 _WORDS: Final = re.compile(r"(?:[_-]?(?:[A-Za-z][a-z]{2,}|[0-9]+)|(?:\A|[_-])[a-z][a-z0-9]?(?![^_-]))+")
 # Next.js, SvelteKit and Astro keep only hashed files here, and in some of them the hash is in a folder's name.
 _IMMUTABLE: Final = re.compile(r"(?:\A|/)(?:[._]next/static|_app/immutable|_astro)/")

@@ -39,6 +39,7 @@ class Replica(msgspec.Struct, frozen=True, omit_defaults=True):
     is_draining: bool = False  # it is unpublished because it is about to stop
     zone: str = ""  # with its region
     revision: int = 0  # one of its service's `revisions`, if it has any
+    asset_key: str = ""  # one of its service's `asset_keys`, unless its assets must not be kept
 
 
 class Shift(msgspec.Struct, frozen=True):
@@ -88,6 +89,7 @@ class ServiceListing(msgspec.Struct, frozen=True, omit_defaults=True):
     latency_ms: int = 0  # of its objective
     shift: Shift | None = None
     revisions: tuple[int, ...] = ()  # of an application's replicas while there are several, beginning with the earliest
+    asset_keys: tuple[str, ...] = ()  # name the revisions whose assets a proxy keeps, beginning with the latest
     pages: SitePages | None = None  # only in an entry for a whole application, which has no routes
 
 

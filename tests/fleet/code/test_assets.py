@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.agent.serving_revisions import ASSETS_MS, asset_options, serving_revisions
+from loggos.fleet.agent.serving_revisions import ASSETS_MS, asset_keys, asset_options, serving_revisions
 from loggos.fleet.applications import Deploy, RevertApplication
 from loggos.fleet.code.assets import carry_assets
 from loggos.fleet.fleet_file.reader import parse_fleet_file
@@ -110,6 +110,22 @@ def test_a_replica_gets_the_releases_of_the_last_day_also_after_a_revert():
     world.revert()
     assert options(world)["revisions"] == [3, 1]
     assert asset_options(world.machine, world.open("shop.worker")[0], 0) == {}
+
+
+def test_proxies_keep_the_revisions_of_the_last_day_until_they_are_withdrawn():
+    def keys(after_ms=0):
+        now_ms = max(each.ended_wall_ms for each in world.machine.releases)
+        return asset_keys(world.machine, world.workload("shop.web"), now_ms + after_ms)
+
+    world = Shop()
+    release(world, 1)
+    release(world, 2)
+    assert list(keys(ASSETS_MS)) == [2, 1] and list(keys(ASSETS_MS + 1)) == [2]
+    assert keys()[2] == f"2@{world.machine.revisions['shop.web', 2].wall_ms}"
+    release(world, 3, "assets = false")
+    assert keys() == {}
+    release(world, 4)
+    assert list(keys()) == [4, 3]
 
 
 def test_the_key_names_the_folders_or_withdraws_all_earlier_assets(tmp_path):

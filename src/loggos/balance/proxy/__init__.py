@@ -5,11 +5,13 @@
     exchange.py     one request and its response: the choice of a replica, retries and WebSocket tunnels
     repeats.py      keeps a request that may have crashed a replica from the last one
     uploads.py      an exchange whose body is buffered first
-    spool.py        the disk space for those bodies
+    spool.py        the disk space for those bodies, and for copies of assets
     tcp.py          the listeners and relays of TCP routes
     upstream.py     a replica and its connections, and its ejection when it cannot be reached
     routing.py      which service gets a request, and each service's balancer
     rollout.py      keeps visitors and assets with their revision while several serve
+    asset_copies.py keeps the hashed assets of revisions whose replicas have gone
+    references.py   finds the assets that a page, script or style sheet names, without I/O
     shift.py        sends more requests to one replica during a measurement
     meter.py        counts a service's requests, and those that miss its objective
     paths.py        matches a path with the routes of its host, without I/O

@@ -106,6 +106,8 @@ class ClientConnection(asyncio.Protocol):
         self.is_blocked = False
         if self.exchange is not None and self.exchange.upstream is not None:
             self.exchange.upstream.transport.resume_reading()
+        elif self.exchange is not None:
+            self.exchange.client_drained()
         self.advance()
 
     # --- memory -----------------------------------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ A request is tried on another replica as long as the client has seen nothing of 
   repeats.py decides which replica may get it then.
 
 During a rollout, rollout.py narrows the choice, and a request for an asset that one revision lacks is sent to another.
+If none has it, the client may get a copy from asset_copies.py.
 
 A response that breaks off later resets the client's connection, so that the client cannot take it for a complete one. After a 101
 the exchange is a tunnel: both bodies then last until a connection closes.
@@ -15,8 +16,9 @@ the exchange is a tunnel: both bodies then last until a connection closes.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from httptools import HttpResponseParser
 
@@ -41,9 +43,19 @@ from loggos.balance.proxy.settings import ATTEMPTS_MAX, BUFFER_BYTES_MAX, DELIVE
 from loggos.protocols.service_watch import ABANDONED_S, UNANSWERED_S
 
 if TYPE_CHECKING:
+    from loggos.balance.proxy.asset_copies import Copy
     from loggos.balance.proxy.downstream import ClientConnection
     from loggos.balance.proxy.routing import Service
     from loggos.balance.proxy.upstream import Upstream, UpstreamConnection
+
+_DOT: Final = ord(".")  # a number is found faster than b"."
+
+
+class _HasCopyError(Exception):
+    """No replica has the requested asset, but the proxy has a copy."""
+
+    def __init__(self, copy: Copy) -> None:
+        self.copy = copy
 
 
 class Exchange:
@@ -54,8 +66,8 @@ class Exchange:
 
     __slots__ = (
         "_answered_s", "_asked_s", "_attempt_s", "_began_s", "_connecting", "_deliveries", "_head_start", "_hurried",
-        "_is_chunking", "_kept", "_replica", "_sent_bytes", "_service", "_started_s", "_suspect", "_tried", "_tunnel_s",
-        "_uploaded_bytes", "_visit", "body", "client", "request", "response", "silence_s", "upstream",
+        "_is_chunking", "_kept", "_pieces", "_replica", "_sent_bytes", "_service", "_started_s", "_suspect", "_tried",
+        "_tunnel_s", "_uploaded_bytes", "_visit", "body", "client", "request", "response", "silence_s", "upstream",
     )  # fmt: skip
     REUSES_CONNECTIONS = True
 
@@ -74,6 +86,7 @@ class Exchange:
         self._deliveries = 0
         self._suspect: Suspect | None = None
         self._visit: Visit | None = None  # during a rollout
+        self._pieces: Iterator[bytes] | None = None  # of an asset's copy
         self._uploaded_bytes = 0
         self._head_start = b""  # of a response
         self._is_chunking = False
@@ -252,6 +265,9 @@ class Exchange:
         except AssetMissingError:
             self._ask_another_revision()
             return
+        except _HasCopyError as found:
+            self._send_copy(found.copy)
+            return
         self._sent_bytes += len(content)
         is_done = response is not None and response.body.is_done
         self.client.transport.write(head + (as_chunks(content, is_done) if self._is_chunking else content))
@@ -280,12 +296,19 @@ class Exchange:
         return interim, b""
 
     def _begin_response(self, response: Response) -> bytes:
-        """Decide how the client learns where the response ends, and return the head for it. Raises AssetMissingError."""
+        """Decide how the client learns where the response ends, and return the head for it.
+
+        Raises AssetMissingError and _HasCopyError.
+        """
         self.response = response
         if self._visit is not None and self._replica is not None:
             self._visit.take_response(response, self._replica.revision, monotonic(), self._tried)
         self._kept = None
         request = self.request
+        if self._service.keeps_assets and _DOT in request.target and self._replica is not None:
+            assets = self.client.proxy.router.assets
+            if copy := assets.take_response(self._service.name, request, response, self._replica.address):
+                raise _HasCopyError(copy)
         if response.status == 101:
             self._begin_tunnel()
             return response.rebuilt(UPGRADE)
@@ -305,6 +328,35 @@ class Exchange:
         self._asked_s = now_s
         self.client.extend_deadline()
         self.send(now_s)
+
+    def _send_copy(self, copy: Copy) -> None:
+        """Send a copy in place of a response that lacks the asset. The attempt does not count for its replica."""
+        self._answered_s = monotonic()
+        self._end_attempt(self._answered_s, ok=None)
+        request = self.request
+        request.keeps_alive = request.keeps_alive and request.is_http11 and not self.client.is_stopping
+        has_body = request.method == b"GET"
+        self._sent_bytes = (copy.size_bytes - copy.head_bytes) * has_body
+        self._pieces = self.client.proxy.router.assets.pieces(copy, b"" if request.keeps_alive else CLOSE, has_body=has_body)
+        self.client_drained()
+
+    def client_drained(self) -> None:
+        """Send as much of a copy as the client takes, if the response is one."""
+        if self._pieces is None:
+            return
+        try:
+            for piece in self._pieces:
+                self.client.transport.write(piece)
+                if self.client.is_blocked or self.client.transport.is_closing():
+                    self.client.extend_deadline()
+                    self.client.count_output(self.client.transport.get_write_buffer_size())
+                    return
+        except OSError as error:
+            self.fail(502, f"the copy of an asset cannot be read: {error}")
+            return
+        now_s = monotonic()
+        self._end(now_s, None, 200)
+        self.client.exchange_finished(self, now_s)
 
     async def _send_after_listing(self) -> None:
         await asyncio.sleep(self.client.settings.listing_lag_s)

@@ -180,7 +180,7 @@ class Visit:
                 attributes = b"Max-Age=%d; Path=/; HttpOnly; SameSite=Lax%b" % (COOKIE_S, b"; Secure" * self._is_secure)
                 response.fields.lines.append(b"Set-Cookie: %b=%d; %b\r\n" % (rollout.cookie, revision, attributes))
             return
-        self.is_miss = self._shows_absence(response)
+        self.is_miss = shows_absence(response, self._path)
         if self.is_miss:
             self._lacking.add(revision)
             if self._can_continue(now_s, tried) or self.should_wait(now_s, tried):
@@ -188,11 +188,13 @@ class Visit:
         elif self._lacking and response.status < 400:
             rollout.suppliers.add(revision)
 
-    def _shows_absence(self, response: Response) -> bool:
-        if response.status in (200, 206):  # a single-page application answers any path with its index.html
-            is_page = any(line.lower().startswith(b"content-type: text/html") for line in response.fields.lines)
-            return is_page and not self._path.endswith(".html")
-        return response.status in _ABSENT or (response.status in _DIVERTED and may_be_hashed(self._path))
+
+def shows_absence(response: Response, path: str) -> bool:
+    """Return whether the response to a request for an asset shows that its replica lacks the file."""
+    if response.status in (200, 206):  # a single-page application answers any path with its index.html
+        is_page = any(line.lower().startswith(b"content-type: text/html") for line in response.fields.lines)
+        return is_page and not path.endswith(".html")
+    return response.status in _ABSENT or (response.status in _DIVERTED and may_be_hashed(path))
 
 
 def _counts_of(replica: Upstream) -> tuple[int, int]:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from loggos.balance.balancer import Balancer
 from loggos.balance.policies import POLICIES, make
+from loggos.balance.proxy.asset_copies import AssetCopies
 from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.buckets import first_segment
 from loggos.balance.proxy.meter import Meter
@@ -72,6 +73,7 @@ class Service:
         self.bucket = listing.bucket.encode()
         self.meter.set_bound(listing.latency_ms)
         self.rollout.revisions = listing.revisions
+        self.keeps_assets = bool(listing.asset_keys)
         self._tls = node_tls if listing.bucket else None
         self.silence_s = listing.silence_ms / 1000 or self._settings.silence_s
         self.buffers_uploads = self._settings.buffers_uploads and not listing.streams_uploads
@@ -149,6 +151,7 @@ class Router:
         self.ports_changed = asyncio.Event()
         self.node_tls: NodeTls | None = None
         self.pages = OwnPages()
+        self.assets = AssetCopies(settings, spawn)
         self.closed_ports: dict[int, str] = {}  # why there is no listener
         self._settings = settings
         self._spawn = spawn
@@ -188,6 +191,7 @@ class Router:
             self._services[key].configure(listing, self.node_tls)
         self._set_routes([listing for listing in routed if listing.routes], listings)
         self.pages = OwnPages(listings)
+        self.assets.update([replace(each, replicas=tuple(replicas[each.name])) for each in listings if each.asset_keys])
         self._buckets = {
             (host.encode(), each.bucket.encode()): self._services[each.name, each.policy]
             for each in routed
@@ -230,7 +234,7 @@ class Router:
     def busy(self) -> set[str]:
         """Return the addresses of the replicas that have a request or a tunnel, or are held for their assets."""
         held = {upstream.address for service in self._services.values() for upstream in service.rollout.held(monotonic())}
-        return held | {upstream.address for upstream in self.upstreams() if upstream.exchanges}
+        return held | self.assets.busy() | {upstream.address for upstream in self.upstreams() if upstream.exchanges}
 
     def traffic(self) -> dict[str, Traffic]:
         """Return each routed service's counts."""

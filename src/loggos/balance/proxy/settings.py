@@ -48,6 +48,7 @@ class Settings:
     body_bytes_max: int = 0  # of a request to a service without a limit of its own, or 0 for none
     buffers_uploads: bool = True
     spool_bytes_max: int = 1 << 30  # of disk for all buffered uploads
+    asset_bytes_max: int = 512 << 20  # of disk for the copies of all services' assets
     spool_directory: str | None = None  # None is $TMPDIR
     access_log: int | None = None  # a file descriptor
     shares_ports: bool = False  # those of TCP routes, with the other proxies on this host

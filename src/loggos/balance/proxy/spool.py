@@ -1,4 +1,4 @@
-"""The disk space for uploads: one temporary file of equal blocks, which all uploads share.
+"""Disk space: one temporary file of equal blocks. All uploads share one, and the copies of assets another.
 
 So uploads need no descriptors of their own, and the file's size is the bound. The file has no name, and is closed whenever it is
 empty. It is read and written in the event loop, and never synced, so that this usually touches only the page cache.
@@ -17,9 +17,10 @@ BLOCK_BYTES: Final = 16 << 10  # an upload keeps less than this in memory
 class Spool:
     """Stores blocks in at most `bytes_max` of a directory, which is $TMPDIR if it is None."""
 
-    def __init__(self, bytes_max: int, directory: str | None = None) -> None:
+    def __init__(self, bytes_max: int, directory: str | None = None, purpose: str = "uploads") -> None:
         self.blocks_max = bytes_max // BLOCK_BYTES
         self._directory = directory
+        self._purpose = purpose
         self._file: IO[bytes] | None = None
         self._blocks = 0  # in the file
         self._free: list[int] = []
@@ -32,9 +33,9 @@ class Spool:
     def put(self, block: bytes) -> int:
         """Store a whole block, and return its number. Raises OSError, also at the bound."""
         if not self._free and self._blocks >= self.blocks_max:
-            raise OSError(errno.EDQUOT, f"all {self.blocks_max * BLOCK_BYTES >> 20} MiB for uploads are in use")
+            raise OSError(errno.EDQUOT, f"all {self.blocks_max * BLOCK_BYTES >> 20} MiB for {self._purpose} are in use")
         if self._file is None:
-            self._file = tempfile.TemporaryFile(buffering=0, prefix="loggos-uploads-", dir=self._directory)  # noqa: SIM115
+            self._file = tempfile.TemporaryFile(buffering=0, prefix=f"loggos-{self._purpose}-", dir=self._directory)  # noqa: SIM115
         number = self._free.pop() if self._free else self._blocks
         self._blocks = max(self._blocks, number + 1)
         try:
@@ -47,11 +48,15 @@ class Spool:
 
     def take(self, number: int) -> bytes:
         """Return a block, and free it. Raises OSError."""
-        assert self._file is not None
         try:
-            block = os.pread(self._file.fileno(), BLOCK_BYTES, number * BLOCK_BYTES)
+            return self.read(number)
         finally:
             self.free(number)
+
+    def read(self, number: int) -> bytes:
+        """Return a block. Raises OSError."""
+        assert self._file is not None
+        block = os.pread(self._file.fileno(), BLOCK_BYTES, number * BLOCK_BYTES)
         if len(block) < BLOCK_BYTES:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         return block

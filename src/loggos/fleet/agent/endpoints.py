@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.closed_ports import CLOSED_PORTS
-from loggos.fleet.agent.serving_revisions import serving_revisions
+from loggos.fleet.agent.serving_revisions import asset_keys, serving_revisions
 from loggos.fleet.api.calls import FleetRight, Routes, allows
 from loggos.fleet.bounds import WORKLOADS_MAX
 from loggos.fleet.buckets import bucket_listings
@@ -263,6 +263,7 @@ class Endpoints:
         routes = dict.fromkeys(() if workload.is_stopped else settled)
         replicas = []
         revisions = serving_revisions(machine, workload)
+        keys = asset_keys(machine, workload, self._context.env.clock.wall_ms())
         for task in machine.open_tasks_of(workload.name):
             node = machine.nodes.get(task.node)
             if task.state not in _LISTED or not task.port or node is None:
@@ -272,7 +273,8 @@ class Endpoints:
             labels = dict(node.offer.labels)
             zone = Location(zone=labels.get("zone", ""), region=labels.get("region", "")).full_zone
             revision = revisions.get(task.revision, 0)
-            replicas.append(Replica(address, task.id, task.is_published, not node.sees_tasks, is_draining, zone, revision))
+            key = keys.get(task.revision, "")
+            replicas.append(Replica(address, task.id, task.is_published, not node.sees_tasks, is_draining, zone, revision, key))
             if task.is_published:  # an earlier revision keeps its routes for as long as it serves
                 routes.update(dict.fromkeys(machine.spec_of(task).routes))
         proxy = machine.workloads.get(PROXY)
@@ -288,6 +290,7 @@ class Endpoints:
             streams_uploads=spec.streams_uploads,
             latency_ms=spec.objective.latency_ms if spec.objective else 0,
             revisions=tuple(dict.fromkeys(revisions.values())),
+            asset_keys=tuple(dict.fromkeys(keys.values())),
         )
 
     # --- drains -----------------------------------------------------------------------------------------------------------------

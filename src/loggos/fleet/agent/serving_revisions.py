@@ -30,6 +30,22 @@ def serving_revisions(tables: FleetTables, workload: Workload) -> dict[int, int]
     return counted if len(set(counted.values())) > 1 else {}
 
 
+def asset_keys(tables: FleetTables, workload: Workload, wall_ms: int) -> dict[int, str]:
+    """Return a key for each revision whose assets the proxies keep, beginning with the latest.
+
+    A key has the revision's time, because the numbers start again when an application is created again.
+    """
+    spec = tables.spec_of(workload)
+    if not spec.application or not spec.routes or spec.drops_assets or workload.is_removed:
+        return {}
+    rows = [tables.revisions[workload.name, each] for each in _recent_revisions(tables, workload.name, spec.application, wall_ms)]
+    keys = {row.number: f"{row.number}@{row.wall_ms}" for row in rows}
+    for number in sorted({task.revision for task in tables.open_tasks_of(workload.name)} - keys.keys()):  # as after `scale`
+        if twin := next(filter(tables.revisions[workload.name, number].stands_for, rows), None):
+            keys[number] = keys[twin.number]
+    return keys
+
+
 def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, object]:
     """Return the options of fleet/code/assets.py's `carry_assets` for a task, or none if it gets no assets."""
     spec = tables.spec_of(task)
@@ -40,8 +56,6 @@ def asset_options(tables: FleetTables, task: Task, wall_ms: int) -> dict[str, ob
         other = tables.revisions[task.workload, number].spec
         if other.code is not None:
             revisions.setdefault((other.code, number if other.build else 0), number)
-        if other.drops_assets:  # what it has withdrawn must not return
-            break
     if len(revisions) == 1:
         return {}
     disk_bytes = spec.resources.disk_mib << 20
@@ -59,6 +73,8 @@ def _recent_revisions(tables: FleetTables, workload: str, application: str, wall
         has_rolled = bool(release.fallback) if has_failed and release.run else release.state >= ReleaseState.ROLLING
         if number and has_rolled and wall_ms - (release.ended_wall_ms if has_failed else replaced_ms) <= ASSETS_MS:
             revisions.append(number)
+            if tables.revisions[workload, number].spec.drops_assets:  # what it has withdrawn must not return
+                break
         if release.state is ReleaseState.DONE:
             replaced_ms = release.ended_wall_ms
     return revisions
