@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,18 @@ def test_an_unpacked_build_equals_the_builders_folder(tmp_path: Path) -> None:
     assert {header.name for header, _ in regular_files(file)} == {*files, "hard"} - {"node_modules/a/cli.js"}
     with pytest.raises(InputError, match="not a valid archive"):
         unpack_tree(io.BytesIO(file.getvalue()[:40]), target)
+
+
+def test_a_command_of_pnpm_finds_its_packages_in_every_copy_of_the_build(tmp_path: Path) -> None:
+    source, name = tmp_path / "source", "web/node_modules/.bin/tool"
+    paths = f"{source}/node_modules/.pnpm/node_modules:{source}/web"
+    script = f'#!/bin/sh\nbasedir=$(dirname "$0")\n  export NODE_PATH="{paths}"\necho "$NODE_PATH"\n'
+    write_files(source, {name: script, "node_modules/.pnpm/node_modules/a": "", "notes": script})
+    (source / name).chmod(0o755)
+    make_movable(source)
+    target = source.rename(tmp_path / "target")
+    found = [Path(each).resolve() for each in subprocess.check_output([target / name], text=True).strip().split(":")]
+    assert found == [target / "node_modules/.pnpm/node_modules", target / "web"] and (target / "notes").read_text() == script
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import stat
 import struct
 import sys
@@ -30,6 +31,7 @@ _HEADER: Final = struct.Struct("100s8s16x12s12s8xc100s255x")
 _END: Final = bytes(tarfile.BLOCKSIZE)
 _OCTAL_MAX: Final = 8**11 - 1
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
+_NODE_PATH: Final = re.compile(rb'(?m)^ *export NODE_PATH=".*')
 
 
 def _is_package(name: str) -> bool:
@@ -48,7 +50,7 @@ def _entries(folder: str, prefix: str = "") -> Iterator[tuple[str, os.DirEntry[s
 def make_movable(folder: Path) -> int:
     """Make a folder equal to what unpacking it anywhere gives, and return its size.
 
-    Its own links become relative, its folders writable and its times whole seconds. Sockets and pipes are removed.
+    Its own links and pnpm's commands become relative, its folders writable and its times whole seconds. Sockets and pipes go.
     """
     size_bytes = 0
     for _, entry in _entries(str(folder)):
@@ -61,11 +63,22 @@ def make_movable(folder: Path) -> int:
         elif stat.S_ISDIR(status.st_mode):
             if ~status.st_mode & stat.S_IRWXU:
                 os.chmod(entry.path, status.st_mode | stat.S_IRWXU)
-        elif stat.S_ISREG(status.st_mode):  # Servers derive a file's ETag from its time.
-            os.utime(entry.path, (int(status.st_mtime),) * 2)
+        elif stat.S_ISREG(status.st_mode):
+            if entry.path.endswith(f"/node_modules/.bin/{entry.name}") and status.st_size < CHUNK_BYTES:
+                _make_command_movable(Path(entry.path), folder)
+            os.utime(entry.path, (int(status.st_mtime),) * 2)  # Servers derive a file's ETag from its time.
         else:
             os.unlink(entry.path)
     return size_bytes
+
+
+def _make_command_movable(command: Path, folder: Path) -> None:
+    """pnpm's scripts put the builder's folder into NODE_PATH, so only the builder's own replica would find those packages."""
+    script = command.read_bytes()
+    relative = os.fsencode(f"$basedir/{os.path.relpath(folder, command.parent)}/")
+    movable = _NODE_PATH.sub(lambda line: line[0].replace(bytes(folder) + b"/", relative), script)
+    if movable != script and b"\nbasedir=" in script:
+        command.write_bytes(movable)
 
 
 def pack_tree(folder: Path, file: IO[bytes], is_wanted: Callable[[str], bool] = lambda _: True) -> None:
