@@ -67,7 +67,11 @@ def manage_path(project: Project) -> str:
 
 def django_root(project: Project) -> str:
     """Return the folder from which Django imports the project, if that is not the project's own."""
-    return posixpath.dirname(manage_path(project)) or "src"
+    return posixpath.dirname(manage_path(project)) or _source_root(project)
+
+
+def _source_root(project: Project) -> str:
+    return "." if project.mentions(r"^(from|import) src\b") else "src"
 
 
 def guess_processes(draft: Draft, project: Project) -> dict[str, str]:
@@ -144,7 +148,7 @@ def _import_root(draft: Draft, project: Project, path: str) -> str:
             if prefix:
                 draft.add_variable("PYTHONPATH", prefix[:-1], "where the project's modules are")
             return prefix[:-1]
-    return "src"
+    return _source_root(project)
 
 
 def _warn_of_daemons(draft: Draft, project: Project) -> None:

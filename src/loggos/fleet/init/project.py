@@ -90,6 +90,7 @@ class Project:
         else:
             table = self.package if self.language == "node" else toml_table(self.folder / "pyproject.toml", "project")
             names = [str(table.get("name", "")).rpartition("/")[2]]
+        names.append(self.folder.resolve().name)
         return tuple(f"{name.upper().replace('-', joint)}_" for name in names if name for joint in ("_", ""))
 
     @cached_property

@@ -6,7 +6,7 @@ import json
 import re
 from typing import Final
 
-from loggos.fleet.init import static_files
+from loggos.fleet.init import django_settings
 from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.frameworks import django_root, manage_command
 from loggos.fleet.init.project import Project, module_name
@@ -48,7 +48,7 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         elif variable.is_required:
             draft.add_secret(name)
             draft.guesses.append(f"{variable.path} requires {name}, whose value only you know.")
-        elif is_needed or (variable.default is None and re.search("API_KEY$|BOT_TOKEN$", name)):
+        elif is_needed or (variable.default is None and re.search("(API_KEY|BOT_TOKEN|SHARED_SECRET|ADMIN_PASSWORD)$", name)):
             draft.open_variables.append(name)
     if path := project.mentions(r"\bst\.secrets\b"):
         draft.warnings.append(f"{path} reads st.secrets, which needs .streamlit/secrets.toml. Make it read os.environ instead.")
@@ -57,8 +57,7 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
     if fixed and not has_key:
         draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
     if manage_command(project):
-        _check_django(draft, project, variables)
-        static_files.serve(draft, project)
+        django_settings.complete(draft, project, _check_django(draft, project, variables))
 
 
 def _is_users_own(name: str, example: str) -> bool:
@@ -96,14 +95,16 @@ def _choose_django_settings(draft: Draft, project: Project) -> None:
         else:
             advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
             draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
-    defaults = static_files.default_settings(project)
+    defaults = django_settings.default_settings(project)
     if len(served := {module for module, is_served in defaults if is_served}) == 1 < len(dict(defaults)):
         draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
     if not project.mentions("DJANGO_SETTINGS_MODULE") and (path := project.mentions(r"^INSTALLED_APPS\b")):
         draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "no module names the settings")
 
 
-def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
+def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> str:
+    """Warn of settings that do not suit a public site, and return the module that rejects the host, or ""."""
+
     def settings(pattern: str) -> list[tuple[str, re.Match[str]]]:
         return [(path, found) for path, found in project.search(pattern) if not FOR_DEVELOPERS.search(path)]
 
@@ -117,8 +118,7 @@ def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]
     allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
     allowed = allowed or ([".localhost"] if debugging else [])  # as Django does
     is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
-    if lists and not is_allowed and not any(name.endswith("ALLOWED_HOSTS") for name in variables):
-        draft.warnings.append(f"ALLOWED_HOSTS in {lists[0][0]} lacks {draft.host}, so each request gets 400: add it.")
+    return lists[0][0] if lists and not is_allowed and not any(name.endswith("ALLOWED_HOSTS") for name in variables) else ""
 
 
 def default_host(project: Project, name: str) -> str:

@@ -7,7 +7,8 @@ import re
 import shlex
 from typing import Final
 
-from loggos.fleet.init import packages
+from loggos.fleet.init import data_folders, packages
+from loggos.fleet.init.data_folders import VOLUME
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import COMPOSE_FILES, FOR_DEVELOPERS, Variable
@@ -45,7 +46,6 @@ _SQLITE_VARIABLE: Final = re.compile(r"(?!MYSQL|POSTGRES|\w*GEO|\w*TEST)(\w+_)?(
 _MANUAL_SCHEMA: Final = (
     r"""^if __name__ == .*\n(?:[ \t].*\n|\n){0,8}?.*(create_all|init_db|create_tables)\(|command\(["']init.?db"""
 )
-_VOLUME: Final = "$LOGGOS_VOLUME_DATA"
 
 
 def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
@@ -62,6 +62,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     can_add_driver = is_deployed_with and project.language == "python"
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
     sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
+    folder_variable = data_folders.variable(project, variables)
     if (urls or "HOST" in parts.values()) and (has_driver or can_add_driver or not (other or sqlite)):
         name = "postgres" if "service.db" in draft.tables else "db"
         written = dict(re.findall(r"(\w+)[=:] *[\"']?(postgres\S*://)", compose)) | hints
@@ -75,7 +76,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         if not _choose_engine(draft, project, variables) and sqlite and not urls:
             draft.warnings.append(f"{sqlite} can also use SQLite, whose data each restart LOSES. Check that it takes PostgreSQL.")
     elif sqlite:
-        _keep_sqlite(draft, project, sqlite, urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name)])
+        names = urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name) and name != folder_variable]
+        _keep_sqlite(draft, project, sqlite, names, folder_variable)
     elif other:
         draft.warnings.append(f"The project needs {other}, which Loggos does not run: run it yourself, and set its address.")
         for name in [*urls, *(each for each in variables if re.fullmatch(r"MONGO\w*_UR[IL]", each))]:
@@ -85,21 +87,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     _add_redis(draft, project, variables, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
     if "python " not in str(draft.get(f"service.{WEB}", "command")) and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
-    _warn_of_files(draft, project, has_sqlite=bool(sqlite))
-
-
-def _warn_of_files(draft: Draft, project: Project, *, has_sqlite: bool) -> None:
-    uploads = project.mentions(r"^MEDIA_ROOT\b|UPLOADS?_(FOLDER|DIR|PATH)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile")
-    if uploads and not draft.get("defaults", "bucket"):
-        draft.warnings.append(
-            f"{uploads} keeps uploads on the local disk, which each restart empties: use `bucket` or `volumes`."
-        )
-    kept = re.search(r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* (\S*/data)(?!\S)""", project.text("Dockerfile"))
-    places = [f"The Dockerfile keeps data in {kept[1] or kept[2]}"] if kept else []
-    places += [f"{path} may keep data in ./data" for path, _ in project.search(r"""(\|\||=) *["']\./data/?["']""")]
-    if places and not uploads and not has_sqlite:
-        advice = f'Add volumes = ["data"], and keep those files in {_VOLUME}'
-        draft.warnings.append(f"{places[0]}, and each restart LOSES local files. {advice}.")
+    data_folders.keep(draft, project, folder_variable, has_sqlite=bool(sqlite))
 
 
 def _scheme(project: Project, example: str) -> str:
@@ -179,7 +167,7 @@ def _choose_engine(draft: Draft, project: Project, variables: dict[str, Variable
     return bool(switches)
 
 
-def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str]) -> None:
+def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], folder_variable: str) -> None:
     """Put the file on a volume if its place is certain. Only the service has that file, so it runs the migrations itself."""
     table = f"service.{WEB}"
     found = re.search(_SQLITE_FILE, project.modules[path])
@@ -189,20 +177,21 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str]) ->
         file = "db.sqlite3" if is_shared else f"{name.lower()}.sqlite3"
         schemes = {"python": f"sqlite{'+aiosqlite' * project.requires('aiosqlite')}:///", "node": "file:", "go": ""}
         scheme = schemes[project.language] if _URL.fullmatch(name) else ""
-        steps.append(f"export {name}={scheme}{_VOLUME}/{file}")
+        steps.append(f"export {name}={scheme}{VOLUME}/{file}")
         draft.add_variable(name, f"{scheme}{file}", f"for the build; {WEB} has its own")
     if not names and found and (file := _sqlite_path(project, path, found)):
-        kept = f"{_VOLUME}/{posixpath.basename(file)}"
+        kept = f"{VOLUME}/{posixpath.basename(file)}"
         steps = [f"mkdir -p {shlex.quote(folder)}"] if (folder := posixpath.dirname(file)) else []
         steps += [f"(test -e {kept} || cp {shlex.quote(file)} {kept})"] if file in project.named(".*") else []
         steps += [f"ln -sf {kept} {shlex.quote(file)}"]
     if steps and table in draft.tables:
-        draft.put(table, "volumes", ["data"], "has the SQLite file")
-        draft.remark(table, "Keep one replica: each would have a database of its own.")
+        data_folders.add_volume(draft, "has the SQLite file")
         advice = "It has one copy, no other workload sees it, and releases interrupt the site: prefer [postgres.NAME]"
         draft.warnings.append(f"{path} uses SQLite, whose file is on a volume of {WEB}. {advice}.")
+    elif folder_variable:
+        draft.warnings.append(f"{path} uses SQLite. Check that its file is below ${folder_variable}, or each restart LOSES it.")
     else:
-        advice = f'Add volumes = ["data"] and keep the file in {_VOLUME}, or use [postgres.NAME]'
+        advice = f'Add volumes = ["data"] and keep the file in {VOLUME}, or use [postgres.NAME]'
         draft.warnings.append(f"{path} uses SQLite, and each restart or release LOSES its data. {advice}.")
     if table in draft.tables:
         if release := draft.tables["application"].pop("release", None):
@@ -221,7 +210,7 @@ def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
 
 def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], images: str) -> None:
     """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
-    urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN)", name)]
+    urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN|CONNECTION_?STRING)", name)]
     is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
     is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
     queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]

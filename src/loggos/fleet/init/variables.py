@@ -16,7 +16,8 @@ from loggos.fleet.init.project import Project
 from loggos.fleet.secrets.variables import is_variable
 
 FOR_DEVELOPERS: Final = re.compile(
-    r"(^|/)(dev(elop(ment)?)?|local|test(ing)?|ci|staging)(_?settings|_base)?\.py$|[._](example|sample)\.py$"
+    r"^(?!.*\b(auth|storages?|backends|providers)/)"  # where "local" is one of several kinds
+    r"(.*/)?(dev(elop(ment)?)?|local|test(ing)?|ci|staging)(_?settings|_base)?\.py$|[._](example|sample)\.py$"
 )
 EXAMPLE_FILES: Final = tuple(
     name for word in ("example", "sample", "template", "dist") for name in (f".env?{word}", f"env.{word}", f"{word}.env")
@@ -110,7 +111,13 @@ def _python_variables(project: Project) -> Iterator[Variable]:
         for node, is_certain in _walk(tree, is_certain=not re.search(r"(^|/)(scripts|commands)/", path)):
             if variable := _read_at(node, path, has_library):
                 default = defaults.get(variable.name, variable.default)
-                yield variable._replace(is_required=variable.is_required and is_certain and default is None, default=default)
+                is_required = (variable.is_required and is_certain) or _is_demanded(node)
+                yield variable._replace(is_required=is_required and default is None, default=default)
+
+
+def _is_demanded(node: ast.AST) -> bool:
+    keywords = node.keywords if isinstance(node, ast.Call) else []
+    return any(each.arg in ("required", "mandatory") and _literal(each.value) == "True" for each in keywords)
 
 
 def _walk(tree: ast.AST, *, is_certain: bool) -> Iterator[tuple[ast.AST, bool]]:

@@ -1,4 +1,4 @@
-"""Serves the static files of a Django project that leaves them to `runserver` or to another web server."""
+"""Writes settings on top of a Django project's own, which serve its static files and allow its host."""
 
 from __future__ import annotations
 
@@ -13,36 +13,52 @@ from loggos.fleet.init.frameworks import manage_path
 from loggos.fleet.init.project import SETTINGS_MODULE, Project
 
 _VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
-_SETTINGS: Final = '''\
-"""The project's settings, with WhiteNoise to serve the static files. fleet.toml names this module."""
+_HEAD: Final = '''\
+"""The project's settings, with what it needs in the fleet. fleet.toml names this module."""
 
-from {module} import *  # noqa: F403
-
+{imports}from {module} import *  # noqa: F403
+'''
+_WHITENOISE: Final = """
 MIDDLEWARE = list(globals().get("MIDDLEWARE", ()))
 MIDDLEWARE.insert(
     1 if MIDDLEWARE[:1] == ["django.middleware.security.SecurityMiddleware"] else 0,
     "whitenoise.middleware.WhiteNoiseMiddleware",
 )
-'''
+"""
 _WITHOUT_COLLECTING: Final = "WHITENOISE_USE_FINDERS = True  # The build does not collect the files.\n"
+_HOST: Final = '\nALLOWED_HOSTS = [*globals().get("ALLOWED_HOSTS", ()), os.environ["SITE_HOST"]]\n'
 
 
-def serve(draft: Draft, project: Project) -> None:
-    """Write settings that add WhiteNoise to the project's, if nothing serves the files."""
+def complete(draft: Draft, project: Project, rejecting: str) -> None:
+    """Write settings that add to the project's what they lack. The module `rejecting`, if any, does not allow the host."""
     is_served = project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static")
-    if is_served or not project.mentions(r"django\.contrib\.staticfiles") or not draft.get(f"service.{WEB}", "command"):
-        return
+    lacks_files = not is_served and project.mentions(r"django\.contrib\.staticfiles") and draft.get(f"service.{WEB}", "command")
     module = _settings_module(draft, project)
     if not re.fullmatch(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", module) or not application_source(project.folder.resolve()):
-        draft.warnings.append("Nothing seems to serve Django's static files: add WhiteNoise to the requirements and MIDDLEWARE.")
+        if rejecting:
+            draft.warnings.append(f"ALLOWED_HOSTS in {rejecting} lacks {draft.host}, so each request gets 400: add it.")
+        if lacks_files:
+            draft.warnings.append(
+                "Nothing seems to serve Django's static files: add WhiteNoise to the requirements and MIDDLEWARE."
+            )
+        return
+    if not (lacks_files or rejecting):
         return
     path = posixpath.join(posixpath.dirname(manage_path(project)), f"{SETTINGS_MODULE}.py")
+    text = _HEAD.format(module=module, imports="import os\n\n" if rejecting else "")
+    if lacks_files:
+        text += _WHITENOISE + ("" if "collectstatic" in str(draft.get("application", "build")) else _WITHOUT_COLLECTING)
+        draft.guesses.append(f"Nothing serves Django's static files, so {path} adds WhiteNoise to {module}. Commit that file.")
+        packages.require(draft, project, "whitenoise")
+    if rejecting:
+        text += _HOST
+        draft.add_variable("SITE_HOST", draft.host, f"{path} adds it to ALLOWED_HOSTS")
+        draft.guesses.append(f"ALLOWED_HOSTS in {rejecting} lacks {draft.host}, so {path} adds it. Commit that file.")
     if not project.has(path):
-        is_collected = "collectstatic" in str(draft.get("application", "build"))
-        draft.files[path] = _SETTINGS.format(module=module) + ("" if is_collected else _WITHOUT_COLLECTING)
-    draft.put("defaults.env", _VARIABLE, SETTINGS_MODULE, f"{module}, with WhiteNoise")
-    draft.guesses.append(f"Nothing serves Django's static files, so {path} adds WhiteNoise to {module}. Commit that file.")
-    packages.require(draft, project, "whitenoise")
+        draft.files[path] = text
+    elif rejecting and "ALLOWED_HOSTS" not in project.text(path):
+        draft.warnings.append(f"{path} exists and stays as it is, so each request gets 400: delete it, and run `init` again.")
+    draft.put("defaults.env", _VARIABLE, SETTINGS_MODULE, f"adds to {module}")
 
 
 def _settings_module(draft: Draft, project: Project) -> str:
