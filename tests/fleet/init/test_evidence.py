@@ -1,0 +1,138 @@
+"""What `loggos fleet init` learns from a project's Dockerfile, Compose file and examples, and what it makes of odd files."""
+
+import os
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from loggos.fleet.init.compose import draft_fleet_file
+from tests.fleet.code.projects import write_files
+from tests.fleet.init.test_init import BIND, HOST, drafted
+from tests.fleet.init.test_layouts import API, EXPRESS, GO, VITE, go_main, within
+
+FLASK = {"requirements.txt": "flask\nflask-sqlalchemy\nflask-migrate", "migrations/env.py": "", "site.py": "app = Flask()"}
+SQLITE = "URL = os.getenv('DATABASE_URL', 'sqlite:///a.db')"
+DEFAULT = "import django\nos.environ.setdefault('DJANGO_SETTINGS_MODULE', '{}')\n"
+SITE = {
+    "requirements.txt": "django",
+    "manage.py": DEFAULT.format("base"),
+    "wsgi.py": DEFAULT.format("base") + "application = get_wsgi_application()",
+    "base.py": "ALLOWED_HOSTS = ['old.org']",
+}
+
+
+def test_settings_that_only_the_image_has_are_copied_and_read(tmp_path):
+    files = {"Dockerfile": "COPY a/b.py.in /app/conf.py\nCOPY base.py /etc/c.py", "a/b.py.in": "os.environ['SECRET_KEY']"}
+    file, draft = drafted(tmp_path, SITE | files | {"wsgi.py": SITE["wsgi.py"].replace("base", "conf"), "base.py": ""})
+    assert file["application"]["build"] == "cp ./a/b.py.in conf.py" and "SECRET_KEY" in draft.steps[0]
+    assert file["defaults"]["env"]["DJANGO_SETTINGS_MODULE"] == "conf"
+
+
+@pytest.mark.parametrize(("more", "is_named"), [({}, True), ({"config.yml": ""}, False)])
+def test_settings_of_which_there_is_only_an_example_are_named(tmp_path, more, is_named):
+    _, draft = drafted(tmp_path, API | more | {"config.example.yml": "", "load.py": "open('config.yml')"})
+    assert ("copy config.example.yml" in str(draft.warnings)) == is_named
+
+
+def test_django_is_made_to_allow_the_host(tmp_path):
+    file, draft = drafted(tmp_path, SITE, "shop.org")
+    variables = file["defaults"]["env"]
+    code = f"from {variables['DJANGO_SETTINGS_MODULE']} import *; print(*ALLOWED_HOSTS)"
+    folder = write_files(tmp_path, draft.files)
+    hosts = subprocess.check_output([sys.executable, "-BSc", code], cwd=folder, env=os.environ | variables, text=True)
+    assert hosts.split() == ["old.org", "shop.org"] and not draft.warnings
+
+
+@pytest.mark.parametrize(
+    ("files", "command"),
+    [
+        ({"a.py": "class Own(Flask): ...", "wsgi.py": "app = create_app()"}, f"gunicorn {BIND} wsgi:app"),
+        ({"main.py": "def whole() -> FastAPI:\n return FastAPI()\napi = whole()"}, f"uvicorn {HOST} main:api"),
+        ({"src/main.py": "from src import b\napp = FastAPI()", "src/b.py": ""}, f"uvicorn {HOST} src.main:app"),
+    ],
+)
+def test_an_application_is_found_however_it_is_made(tmp_path, files, command):
+    file, _ = drafted(tmp_path, files | {"requirements.txt": "a"})
+    assert file["service"]["web"]["command"] == command and "PYTHONPATH" not in file["defaults"]["env"]
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"app.json": '{"addons": ["heroku-postgresql"], "scripts": {"postdeploy": "flask db upgrade"}}', "a.py": SQLITE},
+        {"compose.yml": "image: postgres:16\n- DATABASE_URL=a", "a.py": "own['DATABASE_URL'] or 'sqlite:///a.db'"},
+    ],
+)
+def test_a_project_that_is_deployed_with_postgres_gets_it_and_is_migrated(tmp_path, files):
+    file, _ = drafted(tmp_path, FLASK | files | {"Procfile": "web: gunicorn site:app"})
+    assert "postgres" in file and file["application"]["release"] == "flask --app site:app db upgrade"
+
+
+def test_an_address_beside_a_port_is_the_host(tmp_path):
+    file, _ = drafted(tmp_path, API | {"a.py": "os.getenv('PG_ADDRESS'), os.getenv('PG_PORT')"})
+    assert file["defaults"]["env"]["PG_ADDRESS"] == "${DB_HOST}"
+
+
+def test_each_sqlite_database_has_a_file_of_its_own_and_no_advice_to_scale(tmp_path):
+    code = "sqlite3.connect(os.getenv('DB_PATH'), os.getenv('QUEUE_DB_PATH'), os.getenv('TEST_DB_PATH'))"
+    file, draft = drafted(tmp_path, API | {"a.py": code})
+    assert sorted(value for name, value in file["defaults"]["env"].items() if "DB_" in name) == [
+        "db.sqlite3",
+        "queue_db_path.sqlite3",
+    ]
+    assert "fleet scale" not in draft.render()
+
+
+@pytest.mark.parametrize(
+    ("files", "name"),
+    [({"Dockerfile": "ENV NOTES=/data\nVOLUME /data"}, "NOTES"), ({"compose.yml": "- ./a:/app/data"}, "DATA_DIR")],
+)
+def test_the_folder_that_a_container_keeps_is_a_volume(tmp_path, files, name):
+    file, draft = drafted(tmp_path, API | files | {"a.py": f"os.environ['{name}']"})
+    web = file["service"]["web"]
+    assert web["volumes"] == ["data"] and web["command"].startswith(f"export {name}=$LOGGOS_VOLUME_DATA && ")
+    assert not draft.steps and not draft.warnings
+
+
+def test_a_variable_that_a_function_demands_is_asked_for(tmp_path):
+    code = "def start():\n get_env('SHOP_SECRET_KEY', required=True), get_env('OWNER', mandatory=True)"
+    _, draft = drafted(tmp_path / "shop", API | {"auth/local.py": code})
+    assert draft.steps == ["loggos secret set SHOP_SECRET_KEY --app shop --generate", "loggos secret set OWNER --app shop"]
+
+
+def test_the_dockerfile_tells_which_number_is_the_port(tmp_path):
+    files = {"main.go": go_main("port := 9000\nhttp.ListenAndServe(a)"), "web/a.go": "DefaultPort = 8080"}
+    assert drafted(tmp_path, GO | files | {"Dockerfile": "EXPOSE 8080"})[0]["service"]["web"]["port"] == 8080
+
+
+def test_yarn_downloads_from_the_registry_of_the_node(tmp_path):
+    lock = 'a@1:\n  resolved "https://a.yarnpkg.test/a.tgz#1"\n  resolved "https://own.test/b.tgz"\n'
+    build = drafted(tmp_path, EXPRESS | {"yarn.lock": lock})[0]["application"]["build"]
+    programs = "npm() { echo http://mirror.test/npm/; }; npx() { :; }"
+    subprocess.run(["sh", "-ec", f"{programs}; {build}"], cwd=tmp_path, check=True)
+    assert (tmp_path / "yarn.lock").read_text() == lock.replace("https://a.yarnpkg.test", "http://mirror.test/npm")
+
+
+@pytest.mark.parametrize("code", ["app = Flask()", "def create_app(): Flask()"])
+def test_the_name_of_a_module_stays_one_word(tmp_path, code):
+    command = drafted(tmp_path, {"requirements.txt": "flask", "it's $(a); b.py": code})[0]["service"]["web"]["command"]
+    assert shlex.split(command)[-1].startswith("it's $(a); b:")
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        (".env", b"\0encrypted\0\0\xff\x01" * 9),
+        ("a.py", b"env" + b".a" * 990 + b"('A')"),
+        ("a.py", b"static " * 35_000),
+        ("a.py", b"\n" * 250_000),
+        ("lib/package.json", b'{"main": "' + b"a" * 300 + b'"}'),
+    ],
+    ids=["binary", "deep", "long line", "empty lines", "long name"],
+)
+def test_an_odd_file_does_not_hide_the_server(tmp_path, name, content):
+    write_files(tmp_path, API | within("web", VITE) | {name: ""})
+    (tmp_path / name).write_bytes(content)
+    assert "uvicorn" in draft_fleet_file(tmp_path).get("service.web", "command")
