@@ -91,3 +91,11 @@ def test_an_unsafe_archive_is_rejected(tmp_path: Path, members: list[tuple[str, 
     with pytest.raises((InputError, FileExistsError)):
         unpack(file, tmp_path / "out", lambda _: True)
     assert {path.name for path in tmp_path.iterdir()} <= {"out"}
+
+
+def test_a_name_that_is_not_utf_8_is_uploaded_or_ignored_like_any_other(tmp_path):
+    folder = write_files(tmp_path / "project", {"caf\udce9.txt": "a", "caf\udce9.log": "", ".loggosignore": "*.log"})
+    with (tmp_path / "archive").open("w+b") as file:
+        pack(list_folder(folder), file)
+        unpack(file, tmp_path / "copy", lambda _: True)
+    assert [path.name for path in (tmp_path / "copy").glob("caf*")] == ["caf\udce9.txt"]

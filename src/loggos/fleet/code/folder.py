@@ -43,7 +43,8 @@ class _Rules(NamedTuple):
 
     def verdict(self, path: Path, is_folder: bool) -> bool | None:
         """Return True if the path is ignored, False if it is included again, and None if no pattern matches it."""
-        return self.patterns.check_file(path.relative_to(self.base).as_posix() + "/" * is_folder).include
+        name = os.fsencode(path.relative_to(self.base).as_posix()).decode(errors="replace")  # RE2 takes only valid UTF-8.
+        return self.patterns.check_file(name + "/" * is_folder).include
 
 
 def list_folder(
