@@ -5,10 +5,12 @@ import json
 import os
 import pty
 import select
+import socket
 import subprocess
 import sys
 from contextlib import closing, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -19,6 +21,7 @@ from loggos.security.basic_auth import format_basic
 from tests.cli.forked import run_loggos
 from tests.fleet.postgres.kit import needs_postgres
 from tests.fleet.running import running_fleet, service
+from tests.fleet.test_registry import needs_runc, page_of, web_archive
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -222,6 +225,30 @@ def test_only_an_application_s_own_bucket_and_certificate_go(secured):
     root = root_of(secured)
     assert "/own" not in root and all(each in root for each in ("/both", "/earlier", "/was"))
     assert [each["name"] for each in admin.call("settings/list", kind="certificate")] == ["wiki2.example.org"]
+
+
+@needs_runc
+def test_a_deployer_promotes_the_image_that_staging_runs(secured, tmp_path):
+    ci = ci_user(secured, "promoter", tmp_path, "fleet site --op deploy")
+    archive = web_archive(tmp_path / "project", b"tested")
+    ci(
+        "fleet apply --env staging",
+        '[application]\nname = "site"\n[service.web]\nimage = "web.tar"\nhealthy_after = "0s"\n[env.staging]',
+    )
+    archive.unlink()
+    ci("fleet promote staging")
+    secured.cli("fleet", "destroy", "site-staging", "--confirm", "site-staging")
+    assert page_of(*secured.ready("site.web")) == b"tested"
+    secured.cli("fleet", "destroy", "site", "--confirm", "site")
+
+
+def test_a_deployer_s_apply_fails_with_the_proxy_that_it_starts(tmp_path):
+    file = '[application]\nname = "inn"\n[service.web]\nreplicas = 0\ncommand = "serve"\nroute = "inn.example.org"'
+    with running_fleet(1, secure=True) as fleet:
+        ci = ci_user(fleet, "ci", tmp_path, "application inn --op deploy")
+        with socket.create_server(("127.0.0.1", urlsplit(fleet.proxies[0]).port)):
+            assert "proxy failed" in ci("fleet apply", file, code=1)
+        assert "The proxy serves inn.example.org." in ci("fleet apply")
 
 
 def test_an_older_client_gets_only_the_grants_that_it_can_decode(secured):
