@@ -136,3 +136,19 @@ def test_an_odd_file_does_not_hide_the_server(tmp_path, name, content):
     write_files(tmp_path, API | within("web", VITE) | {name: ""})
     (tmp_path / name).write_bytes(content)
     assert "uvicorn" in draft_fleet_file(tmp_path).get("service.web", "command")
+
+
+@pytest.mark.parametrize(("own", "is_used"), [("", False), ("from production import *", True)])
+def test_settings_for_production_count_only_if_something_loads_them(tmp_path, own, is_used):
+    choice = (
+        "import django\nsettings = 'production' if 'CLOUD' in os.environ else 'settings'\n# ...\nuse('DJANGO_SETTINGS_MODULE')"
+    )
+    files = {"manage.py": choice, "wsgi.py": "get_wsgi_application()", "settings.py": own}
+    file, draft = drafted(tmp_path, SITE | files | {"production.py": "STATIC_ROOT = os.environ['FOLDER']", "base.py": ""})
+    assert ("build" in file["application"], bool(draft.steps)) == (is_used, is_used)
+
+
+def test_an_example_tells_which_variables_lead_to_a_database(tmp_path):
+    files = {".env.example": "STORE=postgresql://a/b", "a.py": "os.getenv('STORE'), os.getenv('CACHE', 'redis://a')"}
+    variables = drafted(tmp_path, API | files)[0]["defaults"]["env"]
+    assert (variables["STORE"], variables["CACHE"]) == ("${DB_URL}", "${REDIS_URL}")

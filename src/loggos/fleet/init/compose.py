@@ -45,6 +45,8 @@ def draft_fleet_file(folder: Path, name: str = "", host: str = "") -> Draft:
     draft.put("defaults", "memory", _memory(project), "what each replica reserves, and its limit")
     manifest = heroku.read_app_json(project)
     heroku.add_variables(draft, manifest)
+    if frameworks.manage_command(project):
+        settings.choose_django_settings(draft, project)
     commands = _add_build(draft, root, project)
     heroku.add_predeploy(draft, project, manifest)
     for process, command in commands.items():

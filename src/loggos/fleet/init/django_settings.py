@@ -74,5 +74,7 @@ def _settings_module(draft: Draft, project: Project) -> str:
 
 def default_settings(project: Project) -> list[tuple[str, bool]]:
     """Return the settings that each entry point takes by default, and whether that is the server's."""
-    defaults = project.search(rf"""setdefault\(\s*["']{_VARIABLE}["'],\s*["']([\w.]+)["']""")
+    defaults = project.search(
+        rf"""(?:setdefault\(\s*["']{_VARIABLE}["'],\s*|settings\w* *=.* else (?=.*settings))["']([\w.]+)["']"""
+    )
     return [(found[1], re.search(r"get_[aw]sgi_application\(", found.string) is not None) for _, found in defaults]

@@ -29,8 +29,6 @@ _DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(de
 
 def add_settings(draft: Draft, project: Project, variables: dict[str, Variable], examples: dict[str, str]) -> None:
     """Provide or ask for the variables that the code needs. `examples` are the values in files such as .env.example."""
-    if manage_command(project):
-        _choose_django_settings(draft, project)
     for name, variable in variables.items():
         if variable.purpose.endswith(("ALLOWED_HOSTS", "TRUSTED_ORIGINS")):
             draft.withdraw_secret(name)  # app.json asks for them, because it cannot know the host.
@@ -85,7 +83,7 @@ def _usual_value(draft: Draft, variable: Variable, is_needed: bool) -> str | Non
     return next((value for pattern, value in usual.items() if re.fullmatch(pattern, name)), None)
 
 
-def _choose_django_settings(draft: Draft, project: Project) -> None:
+def choose_django_settings(draft: Draft, project: Project) -> None:
     """Name the settings for production, because manage.py usually takes those for development."""
     for path in project.named(r"settings/prod(uction)?\.py|prod(uction)?_settings\.py|settings_prod(uction)?\.py")[:1]:
         module = module_name(path, django_root(project))
@@ -100,6 +98,21 @@ def _choose_django_settings(draft: Draft, project: Project) -> None:
         draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
     if not project.mentions("DJANGO_SETTINGS_MODULE") and (path := project.mentions(r"^INSTALLED_APPS\b")):
         draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "no module names the settings")
+    _leave_out_unused(draft, project, [module for module, _ in defaults])
+
+
+def _leave_out_unused(draft: Draft, project: Project, defaults: list[str]) -> None:
+    """Forget the settings for production if nothing loads them, so that what they set and require misleads no guess."""
+    chosen = str(draft.get("defaults.env", "DJANGO_SETTINGS_MODULE"))
+    used = [chosen] if chosen else defaults
+    files = {module_name(path, django_root(project)): path for path in project.modules if not path.endswith("__init__.py")}
+    if not used or not files.keys() >= set(used) or "settings" in project.texts("Procfile", ".profile").lower():
+        return
+    for module, path in files.items():
+        name = module.rpartition(".")[2]
+        is_for_production = re.fullmatch(r"(settings_)?prod(uction)?(_settings)?", name) and module not in used
+        if is_for_production and not project.mentions(rf"^.*(import|include).*\b{name}\b|from \S*\b{name} "):
+            del project.modules[path]
 
 
 def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> str:

@@ -51,7 +51,7 @@ _MANUAL_SCHEMA: Final = (
 def add_storage(draft: Draft, root: Project, project: Project, variables: dict[str, Variable], hints: dict[str, str]) -> None:
     """Provide the variables of databases. `hints` are the values that the project gives them for development."""
     compose = root.texts(*COMPOSE_FILES) + project.texts(*COMPOSE_FILES)
-    urls = [name for name in variables if _URL.fullmatch(name)]
+    urls = [name for name in variables if _URL.fullmatch(name) or _leads_to("postgres", variables[name], hints)]
     is_deployed_with = draft.withdraw_secret("DATABASE_URL") or re.search(r"(?m)^\s*image:.*\bpostg(res|is)", compose)
     is_implied = (is_deployed_with and project.has("app.json")) or project.mentions(_READS_DATABASE_URL)
     urls += ["DATABASE_URL"] if is_implied and "DATABASE_URL" not in urls else []
@@ -59,7 +59,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     if "PORT" in parts.values() and "HOST" not in parts.values():  # Beside a port, an address is only the host.
         parts |= {name: "HOST" for name in variables if re.fullmatch(f"{_DATABASE}ADDR(ESS)?", name)}
     has_driver = project.requires(*_POSTGRES_DRIVERS) or project.mentions(r'provider *= *"postgres|gorm.io/driver/postgres')
-    can_add_driver = is_deployed_with and project.language == "python"
+    is_shown_with = any(_leads_to("postgres", each, hints) for each in variables.values())
+    can_add_driver = (is_deployed_with or is_shown_with) and project.language == "python"
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
     sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
     folder_variable = data_folders.variable(project, variables)
@@ -84,10 +85,16 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
             draft.add_secret(name)
     elif has_driver:
         draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
-    _add_redis(draft, project, variables, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
+    _add_redis(draft, project, variables, hints, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
     if "python " not in str(draft.get(f"service.{WEB}", "command")) and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
     data_folders.keep(draft, project, folder_variable, has_sqlite=bool(sqlite))
+
+
+def _leads_to(scheme: str, variable: Variable, hints: dict[str, str]) -> bool:
+    """Return whether a variable's example or default is a URL of some kind, whatever its name."""
+    is_url = re.match(rf"{scheme}[\w+]*://", hints.get(variable.name) or variable.default or "")
+    return bool(is_url) and not re.search("TEST|REPLICA|TLS", variable.name)
 
 
 def _scheme(project: Project, example: str) -> str:
@@ -173,10 +180,11 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], fo
     found = re.search(_SQLITE_FILE, project.modules[path])
     steps = []
     for name in names:
-        is_shared = _URL.fullmatch(name) or name == min(filter(_SQLITE_VARIABLE.fullmatch, names), key=len)
+        is_url = not _SQLITE_VARIABLE.fullmatch(name)
+        is_shared = is_url or name == min(filter(_SQLITE_VARIABLE.fullmatch, names), key=len)
         file = "db.sqlite3" if is_shared else f"{name.lower()}.sqlite3"
         schemes = {"python": f"sqlite{'+aiosqlite' * project.requires('aiosqlite')}:///", "node": "file:", "go": ""}
-        scheme = schemes[project.language] if _URL.fullmatch(name) else ""
+        scheme = schemes[project.language] if is_url else ""
         steps.append(f"export {name}={scheme}{VOLUME}/{file}")
         draft.add_variable(name, f"{scheme}{file}", f"for the build; {WEB} has its own")
     if not names and found and (file := _sqlite_path(project, path, found)):
@@ -208,9 +216,10 @@ def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
     return "/".join([*path.split("/")[:-levels], found[1]]) if 0 < levels <= path.count("/") + 1 else ""
 
 
-def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], images: str) -> None:
+def _add_redis(draft: Draft, project: Project, variables: dict[str, Variable], hints: dict[str, str], images: str) -> None:
     """Propose a Redis if the code or app.json needs its URL, a requirement needs a server, or Compose runs one."""
     urls = [name for name in variables if re.fullmatch(r"(?!TEST|.*TLS)(\w+_)?REDIS\w*_(URL|URI|DSN|CONNECTION_?STRING)", name)]
+    urls += [name for name, each in variables.items() if name not in urls and _leads_to("redis", each, hints)]
     is_read = bool(draft.withdraw_secret("REDIS_URL") or urls)
     is_needed = is_read or project.requires(*_REDIS_CLIENTS) or re.search(r"\b(redis|valkey)(?![\w/-])", images)
     queues = [name for name in variables if re.fullmatch(r"(CELERY_)?(BROKER_URL|RESULT_BACKEND)|CELERY_BROKER", name)]
