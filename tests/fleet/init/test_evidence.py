@@ -152,3 +152,16 @@ def test_an_example_tells_which_variables_lead_to_a_database(tmp_path):
     files = {".env.example": "STORE=postgresql://a/b", "a.py": "os.getenv('STORE'), os.getenv('CACHE', 'redis://a')"}
     variables = drafted(tmp_path, API | files)[0]["defaults"]["env"]
     assert (variables["STORE"], variables["CACHE"]) == ("${DB_URL}", "${REDIS_URL}")
+
+
+@pytest.mark.parametrize(("settings", "start"), [("", "PYTHONPATH=.:$PYTHONPATH "), ("prepend_sys_path = .", "")])
+def test_alembic_can_import_the_models(tmp_path, settings, start):
+    file, _ = drafted(tmp_path, API | {"alembic.ini": settings, "alembic/env.py": "from app.models import Base"})
+    assert file["application"]["release"] == f"{start}alembic upgrade head"
+
+
+@pytest.mark.parametrize(("host", "route", "is_named"), [("", "localhost", 0), ("a.org", "a.org", 1), ("b.a.org", "b.a.org", 0)])
+def test_a_host_that_starlette_rejects_is_avoided_or_named(tmp_path, host, route, is_named):
+    code = "app.add_middleware(\n TrustedHostMiddleware,\n allowed_hosts=['localhost', '*.a.org'])"
+    file, draft = drafted(tmp_path, API | {"a.py": code}, host)
+    assert (file["service"]["web"]["route"], str(draft.warnings).count("gets 400")) == (route, is_named)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from fnmatch import fnmatch
 from typing import Final
 
 from loggos.fleet.init import django_settings
@@ -56,6 +57,9 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
     if manage_command(project):
         django_settings.complete(draft, project, _check_django(draft, project, variables))
+    for path, found in project.search(r"""TrustedHostMiddleware,\s*allowed_hosts *= *\[(\s*["'][\w\s"',.*-]*)\]"""):
+        if not any(fnmatch(draft.host, host) for host in re.findall(r"""["']([^"']*)["']""", found[1])):
+            draft.warnings.append(f"allowed_hosts in {path} lacks {draft.host}, so each request gets 400: add it.")
 
 
 def _is_users_own(name: str, example: str) -> bool:
@@ -136,6 +140,6 @@ def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]
 
 def default_host(project: Project, name: str) -> str:
     """Return NAME.localhost, or localhost for a project whose settings allow only that."""
-    hosts = " ".join(found[0] for _, found in project.search(r"^.*ALLOWED_HOSTS\b[^=\n]*= *(\[[^\]]*\]|.*)"))
+    hosts = " ".join(found[0] for _, found in project.search(r"^.*(ALLOWED_HOSTS|allowed_hosts)\b[^=\n]*= *(\[[^\]]*\]|.*)"))
     is_plain = re.search(r"""["']localhost["']""", hosts) and not re.search(r"""["'](\*|\.localhost|\w*HOSTS)["']""", hosts)
     return "localhost" if is_plain else f"{name.replace('_', '-').strip('-')}.localhost"
