@@ -36,7 +36,7 @@ class Agent:
         self.members = SimpleNamespace(registrations=())
         self.now_s = 0.0
         self.spawned = tasks
-        self.env = SimpleNamespace(clock=SimpleNamespace(monotonic=lambda: self.now_s), spawner=self)
+        self.env = SimpleNamespace(clock=SimpleNamespace(monotonic=lambda: self.now_s, wall_ms=lambda: 0), spawner=self)
         self._changed = asyncio.Event()
         self._sequence = 0
         self.answer = lambda name, request, handler: None

@@ -27,7 +27,8 @@ def refusal(world, *specs):
 
 
 def served_by(world, path=b"/"):
-    env = SimpleNamespace(clock=SimpleNamespace(monotonic=float), spawner=SimpleNamespace(spawn=lambda task, _: task.close()))
+    clock = SimpleNamespace(monotonic=float, wall_ms=int)
+    env = SimpleNamespace(clock=clock, spawner=SimpleNamespace(spawn=lambda task, _: task.close()))
     members = SimpleNamespace(registrations=())
     endpoints = Endpoints(SimpleNamespace(machine=world.machine, members=members, log=world, env=env, answer=lambda *_: None))
     router = Router(Settings(), None)
