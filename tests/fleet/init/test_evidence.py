@@ -36,13 +36,26 @@ def test_settings_of_which_there_is_only_an_example_are_named(tmp_path, more, is
     assert ("copy config.example.yml" in str(draft.warnings)) == is_named
 
 
-def test_django_is_made_to_allow_the_host(tmp_path):
-    file, draft = drafted(tmp_path, SITE, "shop.org")
-    variables = file["defaults"]["env"]
-    code = f"from {variables['DJANGO_SETTINGS_MODULE']} import *; print(*ALLOWED_HOSTS)"
+def test_django_gets_the_host_the_key_and_the_database_in_place_of_fixed_ones(tmp_path):
+    fixed = "\nSECRET_KEY = 'known'\nDATABASES = {'default': {'ENGINE': 'django.db.backends.postgresql', 'HOST': 'a', 'AGE': 5}}"
+    file, draft = drafted(tmp_path, SITE | {"base.py": SITE["base.py"] + fixed}, "shop.org")
+    assert file["defaults"]["uses"] == ["db"] and draft.steps == ["loggos secret set SECRET_KEY --app shop --generate"]
+    variables = file["defaults"]["env"] | {"SECRET_KEY": "generated", "DB_HOST": "node"}
+    shown = "*ALLOWED_HOSTS, SECRET_KEY, *map(DATABASES['default'].get, ('HOST', 'AGE'))"
+    code = f"from {variables['DJANGO_SETTINGS_MODULE']} import *; print({shown})"
     folder = write_files(tmp_path, draft.files)
-    hosts = subprocess.check_output([sys.executable, "-BSc", code], cwd=folder, env=os.environ | variables, text=True)
-    assert hosts.split() == ["old.org", "shop.org"] and not draft.warnings
+    printed = subprocess.check_output([sys.executable, "-BSc", code], cwd=folder, env=os.environ | variables, text=True)
+    assert printed.split() == ["old.org", "shop.org", "generated", "node", "5"] and not draft.warnings
+
+
+def test_a_key_from_which_another_setting_is_derived_is_named_and_not_replaced(tmp_path):
+    _, draft = drafted(tmp_path, SITE | {"base.py": "SECRET_KEY = 'known'\nTOKEN_KEY = SECRET_KEY"})
+    assert "forge sessions" in str(draft.warnings) and not draft.files
+
+
+def test_settings_for_development_get_the_database_too(tmp_path):
+    variables = drafted(tmp_path, FLASK | {"own/development.py": "os.environ['DBHOST']"})[0]["defaults"]["env"]
+    assert variables["DBHOST"] == "${DB_HOST}"
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ _UPLOADS: Final = r"^MEDIA_ROOT\b|UPLOADS?_(FOLDER|DIR|PATH)|multer\.diskStorage
 def _kept_folder(project: Project) -> tuple[str, str]:
     """Return the file that says where the project's container keeps data, and that folder. Both are "" if none does."""
     if found := re.search(
-        r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* (\S*/data)(?!\S)""", project.texts("Dockerfile")
+        r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* ((?:\S*/)?data)(?!\S)""", project.texts("Dockerfile")
     ):
         return "The Dockerfile", found[1] or found[2]
     found = re.search(r":(\S*/app/(data|storage|uploads))\b", project.texts(*COMPOSE_FILES))

@@ -1,4 +1,4 @@
-"""Writes settings on top of a Django project's own, which serve its static files and allow its host."""
+"""Writes settings on top of a Django project's own, with what those lack in the fleet."""
 
 from __future__ import annotations
 
@@ -26,39 +26,52 @@ MIDDLEWARE.insert(
 )
 """
 _WITHOUT_COLLECTING: Final = "WHITENOISE_USE_FINDERS = True  # The build does not collect the files.\n"
-_HOST: Final = '\nALLOWED_HOSTS = [*globals().get("ALLOWED_HOSTS", ()), os.environ["SITE_HOST"]]\n'
+HOST: Final = '\nALLOWED_HOSTS = [*globals().get("ALLOWED_HOSTS", ()), os.environ["SITE_HOST"]]\n'
+KEY: Final = '\nSECRET_KEY = os.environ["SECRET_KEY"]\n'
+DATABASE: Final = """
+DATABASES = dict(globals().get("DATABASES", {}))
+DATABASES["default"] = {
+    **DATABASES.get("default", {}),
+    **{key: os.environ.get(f"DB_{key}", "") for key in ("NAME", "USER", "PASSWORD", "HOST", "PORT")},
+    "ENGINE": "django.db.backends.postgresql",
+}
+"""
 
 
-def complete(draft: Draft, project: Project, rejecting: str) -> None:
-    """Write settings that add to the project's what they lack. The module `rejecting`, if any, does not allow the host."""
-    is_served = project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static")
-    lacks_files = not is_served and project.mentions(r"django\.contrib\.staticfiles") and draft.get(f"service.{WEB}", "command")
-    module = _settings_module(draft, project)
+def extend(draft: Draft, project: Project, code: str, reason: str) -> bool:
+    """Add code to settings that import the project's, and return whether those can take their place."""
+    module = _settings_module(draft, project) if manage_path(project) else ""
     if not re.fullmatch(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", module) or not application_source(project.folder.resolve()):
-        if rejecting:
-            draft.warnings.append(f"ALLOWED_HOSTS in {rejecting} lacks {draft.host}, so each request gets 400: add it.")
-        if lacks_files:
-            draft.warnings.append(
-                "Nothing seems to serve Django's static files: add WhiteNoise to the requirements and MIDDLEWARE."
-            )
+        return False
+    draft.django_settings[code] = reason
+    return True
+
+
+def serve_static_files(draft: Draft, project: Project) -> None:
+    """Add WhiteNoise, if nothing serves the files."""
+    is_served = project.mentions(r"(?i)whitenoise|storages\.backends|_heroku\.settings\(|servestatic|dj_static")
+    if is_served or not project.mentions(r"django\.contrib\.staticfiles") or not draft.get(f"service.{WEB}", "command"):
         return
-    if not (lacks_files or rejecting):
-        return
-    path = posixpath.join(posixpath.dirname(manage_path(project)), f"{SETTINGS_MODULE}.py")
-    text = _HEAD.format(module=module, imports="import os\n\n" if rejecting else "")
-    if lacks_files:
-        text += _WHITENOISE + ("" if "collectstatic" in str(draft.get("application", "build")) else _WITHOUT_COLLECTING)
-        draft.guesses.append(f"Nothing serves Django's static files, so {path} adds WhiteNoise to {module}. Commit that file.")
+    code = _WHITENOISE + ("" if "collectstatic" in str(draft.get("application", "build")) else _WITHOUT_COLLECTING)
+    if extend(draft, project, code, "serves the static files with WhiteNoise"):
         packages.require(draft, project, "whitenoise")
-    if rejecting:
-        text += _HOST
-        draft.add_variable("SITE_HOST", draft.host, f"{path} adds it to ALLOWED_HOSTS")
-        draft.guesses.append(f"ALLOWED_HOSTS in {rejecting} lacks {draft.host}, so {path} adds it. Commit that file.")
-    if not project.has(path):
-        draft.files[path] = text
-    elif rejecting and "ALLOWED_HOSTS" not in project.text(path):
-        draft.warnings.append(f"{path} exists and stays as it is, so each request gets 400: delete it, and run `init` again.")
+    else:
+        draft.warnings.append("Nothing seems to serve Django's static files: add WhiteNoise to the requirements and MIDDLEWARE.")
+
+
+def write(draft: Draft, project: Project) -> None:
+    """Write what was added, and let all workloads use it."""
+    if not draft.django_settings:
+        return
+    module, code = _settings_module(draft, project), "".join(draft.django_settings)
+    path = posixpath.join(posixpath.dirname(manage_path(project)), f"{SETTINGS_MODULE}.py")
+    reasons = "; ".join(draft.django_settings.values())
     draft.put("defaults.env", _VARIABLE, SETTINGS_MODULE, f"adds to {module}")
+    if not project.has(path):
+        draft.files[path] = _HEAD.format(module=module, imports="import os\n\n" if "os." in code else "") + code
+        draft.guesses.append(f"{path} adds to {module}: it {reasons}. Commit that file.")
+    elif code not in project.text(path):
+        draft.warnings.append(f"{path} stays as it is. Check that it {reasons}; or delete it, and run `init` again.")
 
 
 def _settings_module(draft: Draft, project: Project) -> str:

@@ -28,6 +28,7 @@ class Draft:
     files: dict[str, str] = field(default_factory=dict)  # the text of other files to write, by name
     remarks: dict[str, str] = field(default_factory=dict)  # a comment for each table, by header
     provided: set[str] = field(default_factory=set)  # the variables that `uses` sets
+    django_settings: dict[str, str] = field(default_factory=dict)  # code to add to the project's, with what it does
     open_variables: list[str] = field(default_factory=list)  # that the project may need, and whose values are unknown
 
     @property

@@ -53,10 +53,16 @@ def add_settings(draft: Draft, project: Project, variables: dict[str, Variable],
         draft.warnings.append(f"{path} reads st.secrets, which needs .streamlit/secrets.toml. Make it read os.environ instead.")
     has_key = any(_SIGNING_KEY.fullmatch(each.purpose) for each in variables.values())
     fixed = [path for path, _ in project.search(_FIXED_KEY) if not FOR_DEVELOPERS.search(path)]
-    if fixed and not has_key:
+    uses = [found[0] for path, found in project.search(r"(?<![\w.])SECRET_KEY\b") if not FOR_DEVELOPERS.search(path)]
+    is_replaceable = len(uses) == 1 and project.mentions(r"""^SECRET_KEY *= *["']""")  # No other setting is derived from it.
+    if is_replaceable and django_settings.extend(draft, project, django_settings.KEY, "takes SECRET_KEY from a secret"):
+        draft.add_secret("SECRET_KEY", is_generated=True)
+    elif fixed and not has_key:
         draft.warnings.append(f"{fixed[0]} has SECRET_KEY, so its readers can forge sessions. Use a secret instead.")
     if manage_command(project):
-        django_settings.complete(draft, project, _check_django(draft, project, variables))
+        _check_django(draft, project, variables)
+        django_settings.serve_static_files(draft, project)
+        django_settings.write(draft, project)
     for path, found in project.search(r"""TrustedHostMiddleware,\s*allowed_hosts *= *\[(\s*["'][\w\s"',.*-]*)\]"""):
         if not any(fnmatch(draft.host, host) for host in re.findall(r"""["']([^"']*)["']""", found[1])):
             draft.warnings.append(f"allowed_hosts in {path} lacks {draft.host}, so each request gets 400: add it.")
@@ -119,9 +125,7 @@ def _leave_out_unused(draft: Draft, project: Project, defaults: list[str]) -> No
             del project.modules[path]
 
 
-def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> str:
-    """Warn of settings that do not suit a public site, and return the module that rejects the host, or ""."""
-
+def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]) -> None:
     def settings(pattern: str) -> list[tuple[str, re.Match[str]]]:
         return [(path, found) for path, found in project.search(pattern) if not FOR_DEVELOPERS.search(path)]
 
@@ -135,7 +139,12 @@ def _check_django(draft: Draft, project: Project, variables: dict[str, Variable]
     allowed = [host for _, found in lists for host in re.findall(r"""["'](.+?)["']""", found[1])]
     allowed = allowed or ([".localhost"] if debugging else [])  # as Django does
     is_allowed = any(host in ("*", draft.host) or (host[0] == "." and f".{draft.host}".endswith(host)) for host in allowed)
-    return lists[0][0] if lists and not is_allowed and not any(name.endswith("ALLOWED_HOSTS") for name in variables) else ""
+    if not lists or is_allowed or any(name.endswith("ALLOWED_HOSTS") for name in variables):
+        return
+    if django_settings.extend(draft, project, django_settings.HOST, "allows the host in $SITE_HOST"):
+        draft.add_variable("SITE_HOST", draft.host)
+    else:
+        draft.warnings.append(f"ALLOWED_HOSTS in {lists[0][0]} lacks {draft.host}, so each request gets 400: add it.")
 
 
 def default_host(project: Project, name: str) -> str:

@@ -7,7 +7,7 @@ import re
 import shlex
 from typing import Final
 
-from loggos.fleet.init import data_folders, packages
+from loggos.fleet.init import data_folders, django_settings, packages
 from loggos.fleet.init.data_folders import VOLUME
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
@@ -83,12 +83,21 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         draft.warnings.append(f"The project needs {other}, which Loggos does not run: run it yourself, and set its address.")
         for name in [*urls, *(each for each in variables if re.fullmatch(r"MONGO\w*_UR[IL]", each))]:
             draft.add_secret(name)
+    elif project.mentions(r"django\.db\.backends\.postgresql") and _is_redirected(draft, project):
+        _with_driver(draft, project, {})
+        _add_postgres(draft, project, "db", {}, {f"DB_{part}": part for part in _PARTS})
     elif has_driver:
         draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
     _add_redis(draft, project, variables, hints, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
     if "python " not in str(draft.get(f"service.{WEB}", "command")) and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
     data_folders.keep(draft, project, folder_variable, has_sqlite=bool(sqlite))
+
+
+def _is_redirected(draft: Draft, project: Project) -> bool:
+    """Replace the database that Django's settings name by the fleet's, and return whether that is possible."""
+    reason = "connects to [postgres.db] in place of the database in DATABASES"
+    return "service.db" not in draft.tables and django_settings.extend(draft, project, django_settings.DATABASE, reason)
 
 
 def _leads_to(scheme: str, variable: Variable, hints: dict[str, str]) -> bool:

@@ -84,11 +84,16 @@ def read_examples(project: Project, *patterns: str) -> dict[str, str]:
 
 
 def declared_variables(project: Project, root: Project) -> dict[str, Variable]:
-    """Return those that Compose or an example sets and that the code has as a string, however it reads them."""
-    texts = "\n".join(each.texts(*EXAMPLE_FILES, *COMPOSE_FILES) for each in (root, project))
+    """Return the names that the code has as a string, if Compose or an example sets them, or in settings for development."""
+    texts = "\n".join(each.texts(".env", *EXAMPLE_FILES, *COMPOSE_FILES) for each in (root, project))
     names = set(re.findall(rf"(?m)^[ \t#-]*{_NAME}[=:]", texts))
     quoted = project.search(rf"""["'`]{_NAME}["'`]""")
-    return {found[1]: Variable(found[1], path) for path, found in quoted if found[1] in names and not FOR_DEVELOPERS.search(path)}
+    return {
+        found[1]: Variable(found[1], path)
+        for path, found in quoted
+        # A URL that only those read would suggest that production does not use its SQLite.
+        if (not found[1].endswith(("URL", "URI")) if FOR_DEVELOPERS.search(path) else found[1] in names)
+    }
 
 
 def _python_variables(project: Project) -> Iterator[Variable]:
