@@ -50,6 +50,7 @@ VANISH_S: Final = 5.0  # from a reply until a watcher that has not called again 
 MOVE_S: Final = 4.0  # from the end of its poll until a watcher whose reply was lost has given up and called another agent
 RECHECK_S: Final = 1.0  # while a task is unreleased, for watchers that vanish and proposals that fail
 IDLE_S: Final = 60.0
+LISTING_S: Final = 10.0  # for which a listing is reused while the log stands still; it also depends on the time
 REPORT_S: Final = 0.2  # for the proxies' calls before a sample; less than the autoscaler waits for that sample
 WATCHERS_MAX: Final = 1_000  # each holds a connection, and costs a listing for each change
 HOLDING_MAX: Final = 10_000  # tasks in one report, which is more than a fleet has
@@ -95,6 +96,7 @@ class Endpoints:
         self._context = context
         self._cluster_id = f"{cluster_id:x}"
         self._watchers: dict[str, _Watcher] = {}
+        self._listed: tuple[object, tuple[ServiceListing, ...]] = (None, ())
         self._traffic: dict[str, Traffic] = {}
         self.shifts = Shifts(context)
         self._proxy_polls: dict[asyncio.Timeout, None] = {}  # each ends a poll's wait when it is rescheduled
@@ -215,6 +217,12 @@ class Endpoints:
     # --- listings ---------------------------------------------------------------------------------------------------------------
 
     def _listing(self, name: str, *, is_live: bool) -> Listing:
+        key = (name, self._context.log.index, self._now_s() // LISTING_S)
+        if self._listed[0] != key:  # each sample makes the proxy call again
+            self._listed = (key, self._services(name))
+        return Listing(self._context.log.index, self._listed[1], is_live, self._cluster_id)
+
+    def _services(self, name: str) -> tuple[ServiceListing, ...]:
         machine = self._context.machine
         workloads = [machine.workloads.get(name)] if name else list(machine.workloads)
         services = [
@@ -224,7 +232,7 @@ class Endpoints:
         ]
         if not name:
             services = [*self._with_claims(services), *bucket_listings(machine, self._context.members), *page_listings(machine)]
-        return Listing(self._context.log.index, tuple(services), is_live, self._cluster_id)
+        return tuple(services)
 
     def _with_claims(self, services: list[ServiceListing]) -> list[ServiceListing]:
         """Reserve the routes that are claimed but not served, and drop those whose hosts have passed to another application."""

@@ -14,13 +14,13 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from itertools import islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
 from loggos.fleet.agent.messages import AgentUnreachableError
+from loggos.fleet.history.listeners import waiting_connections
 from loggos.fleet.history.sampler import Reading, Readings, Sampler
 from loggos.fleet.history.series import Key, Page, Sample, Selection
 from loggos.fleet.history.store import HistoryError, HistoryStore
@@ -41,7 +41,6 @@ STALE_SAMPLES: Final = 3  # an older sample is no longer passed off as the prese
 CALLS_WAITING_MAX: Final = 16  # for the database's thread; bounds the memory while the disk hangs
 
 Result = TypeVar("Result")
-_LISTEN: Final = "0A"  # a state in /proc/net/tcp, which lists these sockets first
 _BUSY_FIELDS = (0, 1, 2, 5, 6)  # of /proc/stat: user, nice, system, irq and softirq
 
 
@@ -191,15 +190,13 @@ def read_host(node: int, data: Path, now_s: float, proc: Path = PROC, ports: Map
     def keyed(values: dict[str, float]) -> dict[Key, float]:
         return {Key("node", str(node), metric): value for metric, value in values.items()}
 
-    return Reading(now_s, keyed(levels) | _listen_queues(proc, ports or {}), keyed(counters))
+    return Reading(now_s, keyed(levels) | _listen_queues(ports or {}), keyed(counters))
 
 
-def _listen_queues(proc: Path, ports: Mapping[int, str]) -> dict[Key, float]:
+def _listen_queues(ports: Mapping[int, str]) -> dict[Key, float]:
     """Return the connections that wait to be accepted, for the services whose replicas have `ports`."""
     queued: Counter[Key] = Counter()
-    for table in ("tcp", "tcp6") if ports else ():
-        with suppress(OSError, ValueError, LookupError), (proc / "net" / table).open() as lines:
-            for words in takewhile(lambda words: words[3] == _LISTEN, map(str.split, islice(lines, 1, None))):
-                if service := ports.get(int(words[1].partition(":")[2], 16)):
-                    queued[Key("service", service, "queued")] += int(words[4].partition(":")[2], 16)
+    for port, count in waiting_connections().items() if ports else ():
+        if service := ports.get(port):
+            queued[Key("service", service, "queued")] += count
     return dict(+queued)
