@@ -178,3 +178,8 @@ def test_a_host_that_starlette_rejects_is_avoided_or_named(tmp_path, host, route
     code = "app.add_middleware(\n TrustedHostMiddleware,\n allowed_hosts=['localhost', '*.a.org'])"
     file, draft = drafted(tmp_path, API | {"a.py": code}, host)
     assert (file["service"]["web"]["route"], str(draft.warnings).count("gets 400")) == (route, is_named)
+
+
+def test_settings_that_are_not_uploaded_are_not_used(tmp_path):
+    file, _ = drafted(tmp_path, SITE | {".gitignore": "base.py", "own/common.py": "INSTALLED_APPS = []"})
+    assert file["defaults"]["env"]["DJANGO_SETTINGS_MODULE"] == "own.common"

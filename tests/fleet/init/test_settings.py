@@ -179,7 +179,7 @@ def test_app_json_does_not_override_the_database_or_ask_for_the_host(tmp_path):
 )
 def test_django_gets_its_settings_if_no_entry_point_names_them(tmp_path, default, module):
     files = {"site_/settings.py": "INSTALLED_APPS = []", "site_/wsgi.py": f"{default}\napplication = get_wsgi_application()"}
-    file, _ = drafted(tmp_path, DJANGO | files | {"manage.py": f"import django\n{default}"})
+    file, _ = drafted(tmp_path, DJANGO | files | {"manage.py": f"import django\n{default}", "a.py": ""})
     assert file["defaults"]["env"].get("DJANGO_SETTINGS_MODULE") == module
 
 

@@ -22,7 +22,7 @@ _SIGNING_KEY: Final = re.compile(
 )
 _OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
 _USERS_OWN: Final = re.compile(r"SECRET|CREDENTIAL|(PASS|PASSWORD|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$")
-_PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
+_PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|^my[-_]|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
 _OWN_ADDRESS: Final = re.compile(r"(SITE|BASE|APP|PUBLIC|FRONTEND|CLIENT|NEXTAUTH)_(URL|ROOT|HOST|ORIGIN)|ORIGIN")
 _FIXED_KEY: Final = r"""^(SECRET_KEY|\w+\.secret_key|\w+\.config\[.SECRET_KEY.\]) *= *b?["'][^"']"""
 _DEBUG_BY_DEFAULT: Final = r"""^DEBUG *= *(True\b|.* not in os\.environ|.*, *(default *= *)?["']?(?i:true|1)["']?[,)]).*"""
@@ -104,10 +104,13 @@ def choose_django_settings(draft: Draft, project: Project) -> None:
             advice = f"Complete it, and set DJANGO_SETTINGS_MODULE to {module}"
             draft.warnings.append(f"{path} is not used, because it lacks SECRET_KEY or ALLOWED_HOSTS. {advice}.")
     defaults = django_settings.default_settings(project)
+    known = [f".{module_name(path)}" for path in project.modules]
+    missing = [module for module, _ in defaults if not any(each.endswith(f".{module}") for each in known)]
+    if (missing or not project.mentions("DJANGO_SETTINGS_MODULE")) and (path := project.mentions(r"^INSTALLED_APPS\b")):
+        draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "the settings that are uploaded")
+        draft.guesses += [f"Cannot find the settings {module}, so others are used." for module in missing[:1]]
     if len(served := {module for module, is_served in defaults if is_served}) == 1 < len(dict(defaults)):
         draft.add_variable("DJANGO_SETTINGS_MODULE", served.pop(), "the server's, so that manage.py migrates its database")
-    if not project.mentions("DJANGO_SETTINGS_MODULE") and (path := project.mentions(r"^INSTALLED_APPS\b")):
-        draft.add_variable("DJANGO_SETTINGS_MODULE", module_name(path, django_root(project)), "no module names the settings")
     _leave_out_unused(draft, project, [module for module, _ in defaults])
 
 
