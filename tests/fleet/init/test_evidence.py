@@ -183,3 +183,15 @@ def test_a_host_that_starlette_rejects_is_avoided_or_named(tmp_path, host, route
 def test_settings_that_are_not_uploaded_are_not_used(tmp_path):
     file, _ = drafted(tmp_path, SITE | {".gitignore": "base.py", "own/common.py": "INSTALLED_APPS = []"})
     assert file["defaults"]["env"]["DJANGO_SETTINGS_MODULE"] == "own.common"
+
+
+@pytest.mark.parametrize(
+    ("files", "end"),
+    [
+        ({"requirements.txt": "flask-sqlalchemy", "a.py": "command('init-db')(db.create_all())"}, 'create_all()" site:app'),
+        ({"requirements.txt": "aerich", "aerich.ini": ""}, "aerich upgrade"),
+    ],
+)
+def test_the_release_creates_the_tables(tmp_path, files, end):
+    file, draft = drafted(tmp_path, files | {"site.py": "app = Flask()"})
+    assert file["application"]["release"].endswith(end) and not draft.warnings

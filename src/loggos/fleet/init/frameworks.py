@@ -35,6 +35,10 @@ _DATA_APPLICATIONS: Final = {
     "Panel": (r"\.servable\(", "panel serve {} --address $LOGGOS_HOST --port $PORT --allow-websocket-origin '*'"),
     "Shiny": (r"^from shiny\b", "shiny run {} --host $LOGGOS_HOST --port $PORT"),
 }
+_CREATE_TABLES: Final = (  # Flask-SQLAlchemy before version 3 registers a wrapper.
+    "import sys, flask.cli; app = flask.cli.ScriptInfo(sys.argv[1]).load_app(); app.app_context().push(); "
+    "own = app.extensions['sqlalchemy']; getattr(own, 'db', own).create_all()"
+)
 _INSTRUCTIONS: Final = ("Dockerfile*", "*compose.y*ml", "Makefile", "[Jj]ustfile", "*.sh", "README.md", "README.rst", "app.json")
 
 
@@ -227,6 +231,11 @@ def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
     elif files := project.named(r"alembic\.ini"):
         folder = posixpath.dirname(files[0])
         command = (folder and f"cd {shlex.quote(folder)} && ") + _alembic(draft, project, files[0])
+    elif project.requires("aerich") and (project.has("aerich.ini") or "[tool.aerich]" in project.text("pyproject.toml")):
+        command = "aerich upgrade"
+    elif project.requires("flask-sqlalchemy") and project.mentions(r"\.create_all\("):
+        draft.guesses.append("The project has no migrations, so each release creates the tables that are missing.")
+        return {RELEASE: f'python -c "{_CREATE_TABLES}" {shlex.quote(target)}'}
     else:
         return {}
     draft.guesses.append(f"Each release runs the migrations, with `{command}`.")

@@ -63,6 +63,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     can_add_driver = (is_deployed_with or is_shown_with) and project.language == "python"
     other = next((name for name, drivers in _OTHER_DATABASES.items() if project.requires(*drivers)), "")
     sqlite = next((path for path, _ in project.search(_SQLITE) if not FOR_DEVELOPERS.search(path)), "")
+    has_tables = draft.get("application", "release") or "python " in str(draft.get(f"service.{WEB}", "command"))
     folder_variable = data_folders.variable(project, variables)
     if (urls or "HOST" in parts.values()) and (has_driver or can_add_driver or not (other or sqlite)):
         name = "postgres" if "service.db" in draft.tables else "db"
@@ -89,7 +90,7 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
     elif has_driver:
         draft.warnings.append("Cannot tell how the project finds PostgreSQL. Make it read $DATABASE_URL, and add [postgres.db].")
     _add_redis(draft, project, variables, hints, " ".join(re.findall(r"(?m)^\s*image: *(\S+)", compose)))
-    if "python " not in str(draft.get(f"service.{WEB}", "command")) and (path := project.mentions(_MANUAL_SCHEMA)):
+    if not has_tables and (path := project.mentions(_MANUAL_SCHEMA)):
         draft.warnings.append(f"{path} creates the tables only when it is run by hand. Make the release or the server do that.")
     data_folders.keep(draft, project, folder_variable, has_sqlite=bool(sqlite))
 
