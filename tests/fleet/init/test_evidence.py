@@ -195,3 +195,16 @@ def test_settings_that_are_not_uploaded_are_not_used(tmp_path):
 def test_the_release_creates_the_tables(tmp_path, files, end):
     file, draft = drafted(tmp_path, files | {"site.py": "app = Flask()"})
     assert file["application"]["release"].endswith(end) and not draft.warnings
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+@pytest.mark.parametrize(
+    ("files", "migration"),
+    [
+        (SITE | {"shop/models.py": "class A(models.Model): ..."}, "shop/migrations/0001_initial.py"),
+        (API | {"alembic.ini": "", "alembic/script.py.mako": "a"}, "alembic/versions/a.py"),
+    ],
+)
+def test_models_without_migrations_are_named(tmp_path, files, migration, is_written):
+    _, draft = drafted(tmp_path, files | ({migration: "a"} if is_written else {}))
+    assert ("no tables" in str(draft.warnings)) != is_written

@@ -10,15 +10,14 @@ from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import COMPOSE_FILES, Variable
 
 VOLUME: Final = "$LOGGOS_VOLUME_DATA"
+_KEPT: Final = r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* ((?:\S*/)?data)(?!\S)|^ENV \w+[= ](/data)\b"""
 _UPLOADS: Final = r"^MEDIA_ROOT\b|UPLOADS?_(FOLDER|DIR|PATH)|multer\.diskStorage|multer\(\{ *dest|SaveUploadedFile"
 
 
 def _kept_folder(project: Project) -> tuple[str, str]:
     """Return the file that says where the project's container keeps data, and that folder. Both are "" if none does."""
-    if found := re.search(
-        r"""(?m)^VOLUME[ \["']+([^\s"',\]]+)|\bmkdir\b[^&;\n]* ((?:\S*/)?data)(?!\S)""", project.texts("Dockerfile")
-    ):
-        return "The Dockerfile", found[1] or found[2]
+    if found := re.search(_KEPT, project.texts("Dockerfile")):
+        return "The Dockerfile", found[1] or found[2] or found[3]
     found = re.search(r":(\S*/app/(data|storage|uploads))\b", project.texts(*COMPOSE_FILES))
     return ("Compose", found[1]) if found else ("", "")
 

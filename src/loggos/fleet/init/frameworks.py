@@ -223,6 +223,21 @@ def missing_migrations(draft: Draft, project: Project, commands: dict[str, str])
     return _migrations(draft, project, target[0]) if target else {}
 
 
+def warn_of_unwritten_migrations(draft: Draft, project: Project, release: str) -> None:
+    """Name the models for which the release command finds no migration."""
+    if re.search(r"alembic upgrade|db upgrade", release):
+        has_revisions = project.texts(*(f"{'*/' * depth}versions/**/*.py" for depth in range(1, 5))).strip()
+        if project.texts(*(f"{'*/' * depth}script.py.mako" for depth in range(1, 5))) and not has_revisions:
+            advice = "Run `alembic revision --autogenerate` or `flask db migrate`, and commit the result"
+            draft.warnings.append(f"Alembic has no revisions, so the release creates no tables. {advice}.")
+    elif "manage.py migrate" in release and "makemigrations" not in release:
+        modules = [path for path, found in project.search(r"^class \w+\(models\.Model\)") if "abstract" not in found.string]
+        folders = dict.fromkeys(posixpath.dirname(path) for path in modules if path.endswith("/models.py"))
+        if names := ", ".join(each for each in folders if not any((project.folder / each).glob("migrations/0*.py"))):
+            advice = "Run `manage.py makemigrations` with their names, and commit the result"
+            draft.warnings.append(f"These have models and no migrations, so they get no tables: {names}. {advice}.")
+
+
 def _migrations(draft: Draft, project: Project, target: str) -> dict[str, str]:
     if project.requires("flask-migrate") and project.has("migrations/env.py"):
         command = f"flask --app {shlex.quote(target)} db upgrade"
