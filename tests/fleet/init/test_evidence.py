@@ -167,7 +167,9 @@ def test_an_example_tells_which_variables_lead_to_a_database(tmp_path):
     assert (variables["STORE"], variables["CACHE"]) == ("${DB_URL}", "${REDIS_URL}")
 
 
-@pytest.mark.parametrize(("settings", "start"), [("", "PYTHONPATH=.:$PYTHONPATH "), ("prepend_sys_path = .", "")])
+@pytest.mark.parametrize(
+    ("settings", "start"), [("prepend_sys_path = app", "PYTHONPATH=.:$PYTHONPATH "), ("prepend_sys_path = .", "")]
+)
 def test_alembic_can_import_the_models(tmp_path, settings, start):
     file, _ = drafted(tmp_path, API | {"alembic.ini": settings, "alembic/env.py": "from app.models import Base"})
     assert file["application"]["release"] == f"{start}alembic upgrade head"
