@@ -262,7 +262,7 @@ def _alembic(draft: Draft, project: Project, file: str) -> str:
     fixed = re.search(r"(?m)^sqlalchemy\.url *= *(postgres[\w+]*):", project.text(file))
     scripts = project.texts(*(f"{'*/' * depth}env.py" for depth in range(1, 5)))
     if not fixed or re.search(r"(?m)^[^#\n]*(set_\w+_option|environ|getenv|settings|create_\w*engine\(|url.\] *=)", scripts):
-        finds_project = re.search(r"(?m)^prepend_sys_path *= *\.$", project.text(file)) or project.named(r"alembic/__init__\.py")
+        finds_project = re.search(r"(?m)^prepend_sys_path *= *\.$", project.text(file)) or project.has("alembic/__init__.py")
         is_imported = re.search(r"(?m)^(from|import) (?!alembic|sql|logging|asyncio|os\b|__future__)", scripts)
         return "PYTHONPATH=.:$PYTHONPATH " * bool(is_imported and not finds_project) + "alembic upgrade head"
     draft.guesses.append(f"{file} names a database of its own, so the release replaces that by the fleet's.")
