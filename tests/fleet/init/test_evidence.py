@@ -100,7 +100,7 @@ def test_each_sqlite_database_has_a_file_of_its_own_and_no_advice_to_scale(tmp_p
 
 @pytest.mark.parametrize(
     ("files", "name"),
-    [({"Dockerfile": "ENV NOTES=/data\nVOLUME /data"}, "NOTES"), ({"compose.yml": "- ./a:/app/data"}, "DATA_DIR")],
+    [({"Dockerfile": "ENV UPLOAD_DIR=/a\nVOLUME /a"}, "UPLOAD_DIR"), ({"compose.yml": "- ./a:/app/data"}, "DATA_DIR")],
 )
 def test_the_folder_that_a_container_keeps_is_a_volume(tmp_path, files, name):
     file, draft = drafted(tmp_path, API | files | {"a.py": f"os.environ['{name}']"})
@@ -210,3 +210,8 @@ def test_the_release_creates_the_tables(tmp_path, files, end):
 def test_models_without_migrations_are_named(tmp_path, files, migration, is_written):
     _, draft = drafted(tmp_path, files | ({migration: "a"} if is_written else {}))
     assert ("no tables" in str(draft.warnings)) != is_written
+
+
+def test_the_pin_of_an_example_is_not_taken(tmp_path):
+    file, draft = drafted(tmp_path, API | {".env.example": "LOGIN_PIN=1234", "a.py": "os.getenv('LOGIN_PIN')"})
+    assert "LOGIN_PIN" not in file["defaults"]["env"] and "LOGIN_PIN" in str(draft.warnings)

@@ -42,7 +42,7 @@ def add_volume(draft: Draft, purpose: str) -> None:
 def keep(draft: Draft, project: Project, name: str, *, has_sqlite: bool) -> None:
     """Lead the variable `name` to a volume, if there is one, and warn of other local files."""
     uploads = project.mentions(_UPLOADS)
-    if uploads and not draft.get("defaults", "bucket"):
+    if uploads and "UPLOAD" not in name and not draft.get("defaults", "bucket"):
         draft.warnings.append(
             f"{uploads} keeps uploads on the local disk, which each restart empties: use `bucket` or `volumes`."
         )

@@ -21,7 +21,9 @@ _SIGNING_KEY: Final = re.compile(
     r"|(SECURITY_PASSWORD|HASH(ING)?)_SALT|(JWT|SESSION)_KEY"
 )
 _OTHER_SERVICE: Final = re.compile(r"(?i)(stripe|aws|s3|minio|oauth|oidc|google|github|recaptcha)_")  # as a prefix
-_USERS_OWN: Final = re.compile(r"SECRET|CREDENTIAL|(PASS|PASSWORD|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$")
+_USERS_OWN: Final = re.compile(
+    r"SECRET|CREDENTIAL|(PASS|PASSWORD|PASSPHRASE|PWD|_PIN|TOKEN|KEY|DSN|_ID|SALT|HOST|USER|USERNAME)$"
+)
 _PLACEHOLDER: Final = re.compile(r"(?i)localhost|127\.0\.0\.1|example|your|^my[-_]|change|xxx|\.\.\.|[<{$@]|^$|^/|^dev|^local$")
 _OWN_ADDRESS: Final = re.compile(r"(SITE|BASE|APP|PUBLIC|FRONTEND|CLIENT|NEXTAUTH)_(URL|ROOT|HOST|ORIGIN)|ORIGIN")
 _FIXED_KEY: Final = r"""^(SECRET_KEY|\w+\.secret_key|\w+\.config\[.SECRET_KEY.\]) *= *b?["'][^"']"""
