@@ -99,6 +99,13 @@ def test_an_application_s_logs_are_searched_by_time_and_text_in_the_viewer_s_zon
     expect(lines).to_contain_text(["first"])
     search(since=minutes[1], until=minutes[2])
     expect(lines).to_have_count(0)
+    with source.open("a") as more:
+        more.write("filler\n" * 200)
+    search(since=minutes[0], until="", search="")
+    expect(lines.last).to_contain_text("filler")
+    expect(lines.first).not_to_be_in_viewport()
+    search(until=(shown + timedelta(hours=1)).strftime("%Y-%m-%dT%H:%M"))
+    expect(lines.first).to_be_in_viewport()  # A result begins at its first line, wherever the last one was scrolled to.
     live.call("app.stop", application="shop")
 
 

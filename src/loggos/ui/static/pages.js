@@ -39,7 +39,11 @@ export async function navigate(url) {
 // Loads the page at the current address. Merging it into the one that is shown keeps the keyboard's focus.
 export function load(isMerged = false) {
   main.setAttribute("aria-busy", "true");
-  return update(location.href, (page) => (isMerged ? merge(page, false) : main.replaceChildren(page)));
+  return update(location.href, (page) => {
+    if (!isMerged) return main.replaceChildren(page);
+    merge(page, false);
+    for (const log of main.querySelectorAll("[role=log]")) Object.assign(log, { scrollTop: 0, hasSettled: false }); // other lines
+  });
 }
 
 // Any address can be opened from a link, also that of a download or a dialog.
