@@ -47,6 +47,11 @@ def is_released(spec: WorkloadSpec) -> bool:
     return bool(spec.application) and not is_database(spec)
 
 
+def sets_retention(spec: WorkloadSpec) -> bool:
+    """Return whether applying a specification makes its `logs` the application's. Nothing else changes that setting."""
+    return is_released(spec) and not spec.is_temporary
+
+
 class ReleaseState(IntEnum):
     """The state of a release."""
 

@@ -24,6 +24,7 @@ from loggos.fleet.applications import (
     is_released,
     prefix_of,
     scope_of,
+    sets_retention,
 )
 from loggos.fleet.bounds import APPLICATIONS_MAX, PROJECT_BYTES_MAX
 from loggos.fleet.choices.rules import is_as_applied, page_digests
@@ -32,7 +33,6 @@ from loggos.fleet.handlers.artifacts import trim_artifacts
 from loggos.fleet.handlers.choices import ChoiceHandlers
 from loggos.fleet.handlers.secrets import SecretHandlers
 from loggos.fleet.handlers.workloads import RejectedKeyError
-from loggos.fleet.logs.policy import sets_retention
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.release_rules import implied_secret, owned_names, owners_term, specs_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.applications import is_released, scope_of
+from loggos.fleet.applications import scope_of
 from loggos.fleet.logs.entries import Query
 from loggos.fleet.runner.interface import LogSource
 from loggos.fleet.table_rows import Task
@@ -14,11 +14,6 @@ if TYPE_CHECKING:
     from loggos.fleet.tables import FleetTables
 
 DEFAULT_RETENTION: Final = LogRetention(keep_ms=7 * 24 * 3_600_000, size_mib=1_024)
-
-
-def sets_retention(spec: WorkloadSpec) -> bool:
-    """Return whether applying a specification makes its `logs` the application's. Nothing else changes that setting."""
-    return is_released(spec) and not spec.is_temporary
 
 
 def retention_of(tables: FleetTables, application: str) -> LogRetention:

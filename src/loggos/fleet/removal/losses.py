@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of, sets_retention
+from loggos.fleet.applications import sets_retention
+from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.postgres.names import SEED_PREFIX
 

@@ -29,7 +29,7 @@ class ExpiryClock:
     """The wall clock without its recent steps ahead, so that no step makes a file look older than it is.
 
     A step counts once it has lasted as long as output is kept: by then, all that was written before it has really expired.
-    The time in which no runner ran cannot be told from a step.
+    The time in which no runner ran looks like a step, and counts as one.
     """
 
     def __init__(self, path: Path, read_clocks: ReadClocks) -> None:

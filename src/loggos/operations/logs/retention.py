@@ -41,7 +41,7 @@ def topic_settings(retention: LogRetention) -> dict[str, str]:
 
 
 def _within_disks(fleet: FleetTables, retentions: dict[str, LogRetention]) -> dict[str, LogRetention]:
-    """Cut the largest sizes to an equal share of the smallest disk, since whoever may deploy can name any size."""
+    """Cut the largest sizes to an equal share of the smallest disk, since a user who may deploy can name any size."""
     disks_mib = [row.offer.disk_mib for row in fleet.nodes if row.offer.disk_mib]
     if not disks_mib:
         return retentions
