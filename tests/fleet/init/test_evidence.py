@@ -215,3 +215,9 @@ def test_models_without_migrations_are_named(tmp_path, files, migration, is_writ
 def test_the_pin_of_an_example_is_not_taken(tmp_path):
     file, draft = drafted(tmp_path, API | {".env.example": "LOGIN_PIN=1234", "a.py": "os.getenv('LOGIN_PIN')"})
     assert "LOGIN_PIN" not in file["defaults"]["env"] and "LOGIN_PIN" in str(draft.warnings)
+
+
+@pytest.mark.parametrize(("listed", "added"), [("uvicorn", ["fastapi>=1"]), ("uvicorn\nfastapi", None)])
+def test_a_framework_that_only_pyproject_has_is_installed(tmp_path, listed, added):
+    files = {"requirements.txt": listed, "pyproject.toml": "[project]\ndependencies = ['fastapi>=1', 'uvicorn[standard]']"}
+    assert drafted(tmp_path, API | files)[0]["defaults"].get("packages") == added

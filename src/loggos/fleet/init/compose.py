@@ -160,6 +160,7 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
         if project.has("Procfile"):
             commands |= frameworks.missing_migrations(draft, project, commands)
         frameworks.warn_of_unwritten_migrations(draft, project, commands.get(RELEASE, ""))
+        packages.require_declared(draft, project)
         _add_extras(draft, project)
         _warn_of_python(draft, project)
         _add_hook(draft, project, "bin/pre_compile")

@@ -58,7 +58,7 @@ def require(draft: Draft, project: Project, package: str, *alternatives: str) ->
     """Add a package to the key `packages`, unless production has it or one of the alternatives."""
     added = draft.get("defaults", "packages") or []
     assert isinstance(added, list)
-    if package in added or is_installed(project, package, *alternatives):
+    if lists("\n".join(added), package, *alternatives) or is_installed(project, package, *alternatives):
         return
     if application_source(project.folder.resolve()):
         draft.put("defaults", "packages", [*added, package], "installed besides the project's requirements")
@@ -67,6 +67,20 @@ def require(draft: Draft, project: Project, package: str, *alternatives: str) ->
         warning := f"The project lists no requirements: add {package} and the others to a requirements.txt."
     ) not in draft.warnings:
         draft.warnings.append(warning)
+
+
+def require_declared(draft: Draft, project: Project) -> None:
+    """Add the dependencies of pyproject.toml, if only they have the framework and `apply` would take another file."""
+    frameworks = ("django", "flask", "fastapi", "starlette", "litestar", "quart")
+    declared = toml_table(project.folder / "pyproject.toml", "project").get("dependencies")
+    lines = list(map(str, declared)) if isinstance(declared, list) else []
+    installs_itself = re.search(r"(?m)^(-e +)?\.", project.texts("requirements.txt"))
+    if lists("\n".join(lines), *frameworks) and not is_installed(project, *frameworks) and not installs_itself:
+        missing = [line for line in lines if not is_installed(project, re.split(r"[^\w.-]", line)[0])]
+        added = draft.get("defaults", "packages") or []
+        assert isinstance(added, list)
+        draft.put("defaults", "packages", [*added, *missing], "installed besides the project's requirements")
+        draft.guesses.append("Only pyproject.toml names the framework, so `packages` adds its dependencies.")
 
 
 def require_servers(draft: Draft, project: Project, command: str) -> None:
