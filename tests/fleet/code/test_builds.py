@@ -34,6 +34,8 @@ def test_each_node_builds_once_with_the_tasks_variables_and_packages(fleet: Runn
     ("command", "timeout_s", "cause"),
     [
         (("sh", "-c", "echo first; echo no STATIC_ROOT >&2; echo; exit 3"), 60, "exited with code 3: no STATIC_ROOT"),
+        (("sh", "-c", "printf 'Error: a\\n    at b (c.js:1:2)\\n\\nNode.js v20.1\\n'; exit 1"), 60, "code 1: Error: a$"),
+        (("sh", "-c", r"printf 'npm error b\nnpm error }\nnpm notice\nnpm error A complete log'; exit 1"), 60, "error b$"),
         (("sleep", "600"), 0.01, "took longer than 0.01 s"),
         (("no-such-program",), 60, "cannot run 'no-such-program'"),
     ],

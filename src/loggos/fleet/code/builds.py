@@ -6,6 +6,7 @@ cache. The others wait for the lock and copy that. No running task depends on an
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import threading
@@ -28,6 +29,8 @@ CAUSE_CHARS: Final = 280  # of the command's last line; the runner keeps 400 byt
 LINE_BYTES_MAX: Final = 64 << 10
 OUTPUT_WAIT_S: Final = 5  # after the command's exit, because a daemon that it started may keep the pipe open
 CAUSE_LINES: Final = 40  # the last ones, in which a missing program is looked for
+# What Node.js and npm print after an error's message.
+_AFTER_CAUSE: Final = re.compile(r"\s+at \S|Node\.js v\d|npm notice|npm (error|ERR!)($|  | }| A complete log)")
 _CANNOT_RUN: Final = (126, 127)  # the exit codes of a shell
 
 
@@ -98,7 +101,7 @@ def run_build(
             while (raw := output.readline(LINE_BYTES_MAX)) and not has_ended.is_set():
                 line = raw.decode(errors="replace").rstrip()
                 log(line)
-                if line:
+                if line and not _AFTER_CAUSE.match(line):
                     last.append(line.strip()[:CAUSE_CHARS])
 
     log("Running the build command")
