@@ -95,6 +95,19 @@ def test_output_that_the_disk_keeps_is_not_reported_as_erased(tmp_path):
         assert not node.layout.output(1).exists()
 
 
+def test_output_of_a_running_task_that_the_disk_keeps_is_not_reported_as_erased(tmp_path):
+    tmp_path.chmod(0o777)
+    with chdir(tmp_path), unprivileged():
+        Path("output").mkdir()
+        capture = Capture(Path("output"), LogSource("shop"), 0)
+        capture.write("stdout", b"secret\n", 0)
+        Path("output").chmod(0o500)
+        assert capture.erase() is False
+        Path("output").chmod(0o700)
+        assert capture.erase() is True
+        assert not any(path.read_bytes() for path in Path("output").iterdir())
+
+
 def test_a_flood_pushes_out_only_its_own_output_and_a_later_runner_says_so(tmp_path):
     node = Node(tmp_path, bytes_max=2 * SEGMENT_BYTES)
     node.start(1).write(b"precious\n", T0)

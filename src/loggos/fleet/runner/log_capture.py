@@ -9,7 +9,7 @@ from typing import Final
 
 from loggos.fleet.runner.interface import LogSource
 from loggos.fleet.runner.log_text import NOTICES, STREAM_NAMES
-from loggos.fleet.runner.logs import FLOODED, STREAMS, LogWriter, remove_segment, segments
+from loggos.fleet.runner.logs import FLOODED, STREAMS, LogWriter, read_log, remove_segment, segments
 
 RATE_BYTES: Final = 2 << 20  # a second, of each stream, so that a flood on stdout costs no traceback on stderr
 BURST_BYTES: Final = 32 << 20  # how far a stream may be ahead of that rate
@@ -112,10 +112,11 @@ class Capture:
         for writer in self._writers.values():
             writer.rotate()
 
-    def erase(self) -> None:
-        """Remove all output so far. Offsets keep counting."""
+    def erase(self) -> bool:
+        """Remove all output so far, and return whether the disk has allowed that. Offsets keep counting."""
         self.rotate()
         self.end_entries()
         for stream in STREAM_NAMES:
             for offset in segments(self._directory, stream)[:-1]:
                 remove_segment(self._directory, stream, offset)
+        return not any(read_log(self._directory, stream, 0, 1).data for stream in STREAM_NAMES)

@@ -225,8 +225,7 @@ class Shim:
         for message in take_messages(self._received):
             if "ping" in message:
                 self._notify("alive")
-            elif "erase" in message:
-                self._capture.erase()
+            elif "erase" in message and self._capture.erase():
                 self._send({"erased": True})
             elif "stop" in message:
                 self._end(message["stop"], message["detail"], min(message["grace_ms"], self._launch.stop_ms))
