@@ -225,8 +225,9 @@ class Shim:
         for message in take_messages(self._received):
             if "ping" in message:
                 self._notify("alive")
-            elif "erase" in message and self._capture.erase():
-                self._send({"erased": True})
+            elif "erase" in message:
+                if self._capture.erase():
+                    self._send({"erased": True})
             elif "stop" in message:
                 self._end(message["stop"], message["detail"], min(message["grace_ms"], self._launch.stop_ms))
             elif now_ms() < self._timers.get(self._warn, 0) < message["deadline_ms"] - self._launch.warning_ms:
