@@ -221,3 +221,9 @@ def test_the_pin_of_an_example_is_not_taken(tmp_path):
 def test_a_framework_that_only_pyproject_has_is_installed(tmp_path, listed, added):
     files = {"requirements.txt": listed, "pyproject.toml": "[project]\ndependencies = ['fastapi>=1', 'uvicorn[standard]']"}
     assert drafted(tmp_path, API | files)[0]["defaults"].get("packages") == added
+
+
+@pytest.mark.parametrize(("version", "path"), [("2.5", "a.db"), ("3.1", "instance/a.db")])
+def test_the_volume_is_where_flask_sqlalchemy_looks(tmp_path, version, path):
+    files = {"requirements.txt": f"Flask-SQLAlchemy=={version}", "site.py": "app = Flask()\nURL = 'sqlite:///a.db'"}
+    assert f"$LOGGOS_VOLUME_DATA/a.db {path} && " in drafted(tmp_path, files)[0]["service"]["web"]["command"]

@@ -219,6 +219,8 @@ def _keep_sqlite(draft: Draft, project: Project, path: str, names: list[str], fo
 
 
 def _sqlite_path(project: Project, path: str, found: re.Match[str]) -> str:
+    if found[2] and re.search(r"(?im)^flask.sqlalchemy *(==2|<3|~=2)", project.texts("requirements.txt")):
+        return posixpath.join(posixpath.dirname(path), found[2])  # Before version 3, a path starts at the application's module.
     if found[2]:
         return f"instance/{found[2]}" * project.requires("flask-sqlalchemy") or found[2]  # where it puts a relative path
     base = re.search(r"(?m)^BASE_DIR *=.*__file__.*", project.modules[path])
