@@ -20,6 +20,8 @@ BROAD_EXCEPTS: dict[tuple[str, str], str] = {
     ("src/loggos/fleet/postgres/uploader.py", "Uploader._serve"): "reported to PostgreSQL, which logs it and tries again",
     ("src/loggos/operations/offsite/steps.py", "main"): "reported as the failure of the task; then the process ends",
     ("src/loggos/operations/backup/schedule_steps.py", "main"): "reported as the failure of the step; then the process ends",
+    ("src/loggos/fleet/agent/messages.py", "AgentMessages._handle"): "logged, and reported to the agent that asked",
+    ("src/loggos/operations/workloads/destruction.py", "Destroyer._take_step"): "logged, stored as its failure, and tried again",
     ("src/loggos/operations/monitor/process.py", "DutyThread.run"): "supervision: logged, listed as a problem, and run again",
     ("src/loggos/operations/monitor/process.py", "main"): "logged without secrets; then the process ends",
     ("src/loggos/operations/checks/duty.py", "SlowCheck.run"): "supervision: logged, and listed as a problem if it lasts",
