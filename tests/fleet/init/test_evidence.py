@@ -227,3 +227,14 @@ def test_a_framework_that_only_pyproject_has_is_installed(tmp_path, listed, adde
 def test_the_volume_is_where_flask_sqlalchemy_looks(tmp_path, version, path):
     files = {"requirements.txt": f"Flask-SQLAlchemy=={version}", "site.py": "app = Flask()\nURL = 'sqlite:///a.db'"}
     assert f"$LOGGOS_VOLUME_DATA/a.db {path} && " in drafted(tmp_path, files)[0]["service"]["web"]["command"]
+
+
+def test_the_server_is_where_the_requirements_have_its_framework(tmp_path):
+    file, _ = drafted(tmp_path, within("api", API | {"requirements.txt": "fastapi"}) | {"requirements.txt": "ruff"})
+    assert file["defaults"]["code"] == "api"
+
+
+@pytest.mark.parametrize("port", ["", "5432"])
+def test_code_that_reads_no_port_gets_it_through_its_driver(tmp_path, port):
+    file, draft = drafted(tmp_path, API | {"a.py": f"connect(os.getenv('DBHOST'), {port})"})
+    assert file["defaults"]["env"]["PGPORT"] == "${DB_PORT}" and ("$PGPORT" in str(draft.warnings)) == bool(port)

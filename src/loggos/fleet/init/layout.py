@@ -11,6 +11,7 @@ from typing import Final
 from loggos.fleet.code.requirements import application_source, toml_table
 from loggos.fleet.init import go, node
 from loggos.fleet.init.draft import WEB, Draft
+from loggos.fleet.init.packages import FRAMEWORKS
 from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import EXAMPLE_FILES, read_examples, read_variables
 
@@ -38,6 +39,8 @@ def find_server(folder: Path) -> Project:
     servers = [each for each in map(_server_in, folders[:FOLDERS_MAX]) if each]
     if toml_table(folder / "pyproject.toml", "tool", "uv", "workspace") and len(servers) > 1:
         servers = servers[1:]  # The workspace's root has the modules of all its members.
+    if servers and servers[0].language == "python" and not servers[0].requires(*FRAMEWORKS, "streamlit", "gradio", "wagtail"):
+        servers.sort(key=lambda each: not (each.language == "python" and each.requires(*FRAMEWORKS)))  # past a list of tools
     if servers or python.mentions(_PYTHON_SERVER):
         return servers[0] if servers else python
     packages = [each for path in folders[:FOLDERS_MAX] if _is_runnable(each := Project(path, "node"))]

@@ -18,6 +18,7 @@ from loggos.fleet.code.requirements import (
 from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.project import Project, lists
 
+FRAMEWORKS: Final = ("django", "flask", "fastapi", "starlette", "litestar", "quart")
 PRODUCTION_EXTRAS: Final = ("prod", "production", "deploy", "deployment", "server")
 WITH_UVICORN: Final = ("fastapi[standard]", "fastapi[all]", "fastapi[standard-no-fastapi-cloud-cli]", "litestar[standard]")
 # By program: the requirement to add, and the others that provide it.
@@ -71,11 +72,10 @@ def require(draft: Draft, project: Project, package: str, *alternatives: str) ->
 
 def require_declared(draft: Draft, project: Project) -> None:
     """Add the dependencies of pyproject.toml, if only they have the framework and `apply` would take another file."""
-    frameworks = ("django", "flask", "fastapi", "starlette", "litestar", "quart")
     declared = toml_table(project.folder / "pyproject.toml", "project").get("dependencies")
     lines = list(map(str, declared)) if isinstance(declared, list) else []
     installs_itself = re.search(r"(?m)^(-e +)?\.", project.texts("requirements.txt"))
-    if lists("\n".join(lines), *frameworks) and not is_installed(project, *frameworks) and not installs_itself:
+    if lists("\n".join(lines), *FRAMEWORKS) and not is_installed(project, *FRAMEWORKS) and not installs_itself:
         missing = [line for line in lines if not is_installed(project, re.split(r"[^\w.-]", line)[0])]
         added = draft.get("defaults", "packages") or []
         assert isinstance(added, list)

@@ -147,6 +147,10 @@ def _add_postgres(draft: Draft, project: Project, name: str, schemes: dict[str, 
     draft.use(name, "DATABASE_URL")
     draft.remark(f"postgres.{name}", "With replicas = 3, the database outlasts the loss of a node.")
     values = {variable: f"${{{prefix}_{part}}}" for variable, part in parts.items()}
+    if parts and "PORT" not in parts.values():
+        values["PGPORT"] = f"${{{prefix}_PORT}}"  # Drivers read it if they are given no port.
+        if not schemes and (path := project.mentions(r"\b5432\b")):
+            draft.warnings.append(f"{path} names the port 5432, but the database has another: make it read $PGPORT.")
     for variable, scheme in schemes.items():
         login = "${X_USER}:${X_PASSWORD}@${X_ADDRESS}/${X_NAME}".replace("X_", f"{prefix}_")
         is_plain = scheme == "postgresql" and not project.requires("asyncpg")  # SQLAlchemy's asyncpg rejects sslmode.
