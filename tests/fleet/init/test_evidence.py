@@ -238,3 +238,9 @@ def test_the_server_is_where_the_requirements_have_its_framework(tmp_path):
 def test_code_that_reads_no_port_gets_it_through_its_driver(tmp_path, port):
     file, draft = drafted(tmp_path, API | {"a.py": f"connect(os.getenv('DBHOST'), {port})"})
     assert file["defaults"]["env"]["PGPORT"] == "${DB_PORT}" and ("$PGPORT" in str(draft.warnings)) == bool(port)
+
+
+@pytest.mark.parametrize(("version", "is_named"), [("19.9", True), ("20.1", True), ("23.0", False)])
+def test_an_early_gunicorn_needs_setuptools(tmp_path, version, is_named):
+    _, draft = drafted(tmp_path, {"requirements.txt": f"gunicorn=={version}", "site.py": "app = Flask()"})
+    assert ("setuptools<81" in draft.render()) == is_named

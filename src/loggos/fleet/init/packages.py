@@ -88,3 +88,8 @@ def require_servers(draft: Draft, project: Project, command: str) -> None:
     for program, packages in _SERVERS.items():
         if re.search(rf"(?<![\w./-]){program}(\s|\.workers\.)", command):
             require(draft, project, *packages)
+    early = "gunicorn" in command and re.search(r"(?im)^gunicorn *== *(19|20)\b", project.texts("requirements.txt"))
+    if early and early[1] == "19":
+        require(draft, project, "setuptools<81", "setuptools")  # for pkg_resources
+    elif early and not project.requires("setuptools"):  # It requires any version, which `packages` cannot change.
+        draft.warnings.append("gunicorn 20 imports pkg_resources: upgrade it, or add setuptools<81 to requirements.txt.")
