@@ -244,3 +244,8 @@ def test_code_that_reads_no_port_gets_it_through_its_driver(tmp_path, port):
 def test_an_early_gunicorn_needs_setuptools(tmp_path, version, is_named):
     _, draft = drafted(tmp_path, {"requirements.txt": f"gunicorn=={version}", "site.py": "app = Flask()"})
     assert ("setuptools<81" in draft.render()) == is_named
+
+
+def test_a_url_beside_the_path_of_sqlite_stays_unset(tmp_path):
+    file, _ = drafted(tmp_path, API | {"a.py": "os.getenv('DATABASE_URL') or sqlite3.connect(os.getenv('DATABASE_PATH'))"})
+    assert "DATABASE_URL" not in str(file) and file["service"]["web"]["volumes"] == ["data"]

@@ -78,6 +78,8 @@ def add_storage(draft: Draft, root: Project, project: Project, variables: dict[s
         if not _choose_engine(draft, project, variables) and sqlite and not urls:
             draft.warnings.append(f"{sqlite} can also use SQLite, whose data each restart LOSES. Check that it takes PostgreSQL.")
     elif sqlite:
+        if any(re.fullmatch("(SQLITE|DB|DATABASE)_PATH", each.purpose) for each in variables.values()):
+            urls = [name for name in urls if name not in variables or variables[name].default]  # The others are for servers.
         names = urls + [name for name in variables if _SQLITE_VARIABLE.fullmatch(name) and name != folder_variable]
         _keep_sqlite(draft, project, sqlite, names, folder_variable)
     elif other:
