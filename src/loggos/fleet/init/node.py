@@ -25,8 +25,6 @@ _SINGLE_PAGE: Final = ("react-scripts", "@angular/cli", "@vue/cli-service", "vit
 _PRISMA_LOCKS: Final = ("prisma/migrations/*.toml", "*/prisma/migrations/*.toml")
 _ADDRESS: Final = "--host $LOGGOS_HOST --port $PORT"
 _FILE_SERVER: Final = ".file-server"  # the folder into which the build installs sirv
-# Yarn 1 downloads from the addresses in its lock, whichever registry the node has. The lock's hashes are still checked.
-_TO_OWN_REGISTRY: Final = r"""url=$(npm config get registry) && echo "s#https://[a-z]*.yarnpkg.[a-z]*#${url%/}#" | sed -i -f -"""
 _DEVELOPMENT_SERVER: Final = re.compile(
     r"\b(vite|(react-scripts|craco|docusaurus) start|(ng|nx|webpack|service) serve|\w+ dev)\b"
 )
@@ -48,8 +46,10 @@ def build_steps(draft: Draft, project: Project, root: Project) -> list[str]:
     owner = root if is_workspace(root) else project
     tool, install = _package_manager(owner)
     steps = [("CYPRESS_INSTALL_BINARY=0 " if project.requires("cypress") else "") + install]
-    if " yarn@1" in tool and "yarnpkg" in _head(owner, "yarn.lock"):
-        steps.insert(0, f"{_TO_OWN_REGISTRY} {shlex.quote(os.path.relpath(owner.folder / 'yarn.lock', project.folder))}")
+    if " yarn@1" in tool and (default := re.search(r'resolved "(https://[\w.]*yarnpkg[\w.]*)/', _head(owner, "yarn.lock"))):
+        # Yarn 1 downloads from the addresses in its lock, whichever registry the node has. The lock's hashes are still checked.
+        lock = shlex.quote(os.path.relpath(owner.folder / "yarn.lock", project.folder))
+        steps.insert(0, f'url=$(npm config get registry) && sed -i.bak "s#{default[1]}#${{url%/}}#" {lock} && rm {lock}.bak')
     if project.requires("prisma"):
         steps.append("npx prisma generate")
     if script := build_script(project):

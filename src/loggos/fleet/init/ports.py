@@ -56,9 +56,8 @@ def listening(draft: Draft, project: Project, command: str) -> str:
     settings = project.texts("config.y*ml", "config.toml", "config/config.*ml", "configs/config.*ml")
     ports = [(path, int(found[1])) for pattern in _FIXED for path, found in project.search(pattern)]
     ports += [("its configuration", int(port)) for port in re.findall(_FIXED[-1], settings)]
-    for port in re.findall(r"(?m)^EXPOSE +(\d{2,5})\b", project.texts("Dockerfile"))[
-        :1
-    ]:  # It tells which of the code's numbers it is.
+    exposed = re.findall(r"(?m)^EXPOSE +(\d{2,5})\b", project.texts("Dockerfile"))
+    for port in exposed[:1]:  # It tells which of the code's numbers it is.
         ports = [(path, int(port)) for path, _ in project.search(rf"(?i)(port|addr|listen).*\b{port}\b")] + ports
     for path, port in (each for each in ports if 0 < each[1] < 65536):
         draft.put(f"service.{WEB}", "port", port, f"fixed in {path}")
