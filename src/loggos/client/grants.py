@@ -45,6 +45,7 @@ _SHORTHANDS: Final[dict[str, dict[ResourceType, tuple[Operation, ...]]]] = {
         ResourceType.TRANSACTIONAL_ID: (Operation.WRITE,),
         ResourceType.FLEET: (Operation.WRITE,),
     },
+    "publish": {ResourceType.FILE: (Operation.PUBLISH,)},
     "view": {ResourceType.FLEET: (Operation.DESCRIBE,)},
     "exec": {ResourceType.FLEET: (Operation.EXEC,)},
     "superuser": {ResourceType.FLEET: (Operation.SUPERUSER,)},

@@ -334,6 +334,23 @@ class AbortMultipart(UserChange, frozen=True, tag=68):
     idle_ms: int = 0
 
 
+SETTINGS_LEVEL: Final = 7  # the feature level of the next two changes
+
+
+class SetBucketSetting(UserChange, frozen=True, tag=77):
+    """A log command that stores a setting of a bucket in the extended attribute `name`, or removes it if `value` is empty."""
+
+    name: str
+    value: bytes
+
+
+class SetObjectHeader(UserChange, frozen=True, tag=78):
+    """A log command that replaces one stored header of an object, or removes it if `value` is empty. The ETag and time stay."""
+
+    name: str
+    value: str
+
+
 class RestoreObjectMetadata(UserChange, frozen=True, tag=79):
     """A log command that gives a restored file or directory the extended attributes in which S3 keeps its metadata."""
 

@@ -46,6 +46,7 @@ from loggos.files.namespace.inodes import SUPERGROUP, Directory
 from loggos.files.namespace.leases import LeaseManager
 from loggos.files.namespace.multipart_ops import MultipartOps
 from loggos.files.namespace.object_ops import ObjectOps
+from loggos.files.namespace.object_settings import SettingOps
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 
@@ -127,6 +128,7 @@ class FilesStateMachine(TableStateMachine):
             self.contents.handlers,
             self.objects.handlers,
             self.multipart.handlers,
+            SettingOps(tree, self.objects).handlers,
             AttributeOps(tree).handlers,
         ):
             self._change_handlers.update(handlers)

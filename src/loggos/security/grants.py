@@ -19,6 +19,7 @@ BACKUP_GRANT_LEVEL: Final = 6  # the feature level from which a grant may have t
 EXEC_GRANT_LEVEL: Final = 6  # the same for the operation EXEC
 SUPERUSER_GRANT_LEVEL: Final = 7
 DEPLOY_GRANT_LEVEL: Final = 7
+PUBLISH_GRANT_LEVEL: Final = 7
 CLUSTER_NAME: Final = "kafka-cluster"  # the only resource of the type CLUSTER
 
 
@@ -57,9 +58,10 @@ class Operation(IntEnum):
     EXEC = 100  # not Kafka's: `loggos fleet exec`. Allowing ALL does not include it, as that grant is older
     SUPERUSER = 101  # not Kafka's, and not included in ALL either: `loggos db psql --admin`
     DEPLOY = 102  # not Kafka's: the part of WRITE on FLEET that releases and reverts, but deletes nothing
+    PUBLISH = 103  # not Kafka's, and not included in ALL: lets anyone read files through S3
 
 
-EXPLICIT_OPERATIONS: Final = (Operation.EXEC, Operation.SUPERUSER)  # only a grant that names one allows it
+EXPLICIT_OPERATIONS: Final = (Operation.EXEC, Operation.SUPERUSER, Operation.PUBLISH)  # only a grant that names one allows it
 PATH_TYPES: Final = (ResourceType.ZNODE, ResourceType.FILE)
 _IMPLIED_BY: Final = {
     Operation.DESCRIBE: (Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER, Operation.EXEC, Operation.DEPLOY),

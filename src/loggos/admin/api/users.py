@@ -18,6 +18,7 @@ from loggos.security.grants import (
     BACKUP_GRANT_LEVEL,
     DEPLOY_GRANT_LEVEL,
     EXEC_GRANT_LEVEL,
+    PUBLISH_GRANT_LEVEL,
     SUPERUSER_GRANT_LEVEL,
     WILDCARD,
     Grant,
@@ -145,12 +146,14 @@ async def change_grants(call: AdminCall, arguments: GrantChange) -> dict[str, in
     level = call.node.member.replica.level if call.node.member.replica else 0
     if level < BACKUP_GRANT_LEVEL and any(each.resource is ResourceType.BACKUP for each in (*command.add, *command.remove)):
         raise level_not_active_error("a grant for backup", BACKUP_GRANT_LEVEL, level)
-    if level < EXEC_GRANT_LEVEL and any(each.operation is Operation.EXEC for each in (*command.add, *command.remove)):
-        raise level_not_active_error("a grant for exec", EXEC_GRANT_LEVEL, level)
-    if level < SUPERUSER_GRANT_LEVEL and any(each.operation is Operation.SUPERUSER for each in (*command.add, *command.remove)):
-        raise level_not_active_error("a grant for superuser", SUPERUSER_GRANT_LEVEL, level)
-    if level < DEPLOY_GRANT_LEVEL and any(each.operation is Operation.DEPLOY for each in (*command.add, *command.remove)):
-        raise level_not_active_error("a grant for deploy", DEPLOY_GRANT_LEVEL, level)
+    for operation, needed in (
+        (Operation.EXEC, EXEC_GRANT_LEVEL),
+        (Operation.SUPERUSER, SUPERUSER_GRANT_LEVEL),
+        (Operation.DEPLOY, DEPLOY_GRANT_LEVEL),
+        (Operation.PUBLISH, PUBLISH_GRANT_LEVEL),
+    ):
+        if level < needed and any(each.operation is operation for each in (*command.add, *command.remove)):
+            raise level_not_active_error(f"a grant for {operation.name.lower()}", needed, level)
     details = {"add": "; ".join(map(str, command.add)), "remove": "; ".join(map(str, command.remove))}
     return {"changed": await change_and_audit(call, command, "change grants", **details)}
 
@@ -165,7 +168,7 @@ def _as_stored(grant: Grant) -> Grant:
 
 async def list_grants(call: AdminCall, arguments: Arguments) -> list[Grant]:
     """Return all grants that the client can decode. One below feature level 7 would reject the whole list for the others."""
-    unknown = () if "level=" in call.accept else (Operation.DEPLOY, Operation.SUPERUSER)
+    unknown = () if "level=" in call.accept else (Operation.DEPLOY, Operation.SUPERUSER, Operation.PUBLISH)
     return sorted(each for each in call.node.access.users.grants if each.operation not in unknown)
 
 

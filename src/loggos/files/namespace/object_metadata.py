@@ -19,7 +19,14 @@ IMPLICIT: Final = "system.s3.implicit"  # on a directory that exists only for th
 CORS: Final = "system.s3.cors"  # on a bucket
 CREATED: Final = "system.s3.created"  # on a bucket
 UPLOAD: Final = "system.s3.upload"  # on the directory of a multipart upload
-RESTORABLE: Final = (METADATA, IMPLICIT, CORS, CREATED)
+PUBLIC: Final = "system.s3.public"  # This and the next four are on a bucket (see objects/public.py).
+POLICY: Final = "system.s3.policy"
+BUCKET_ACL: Final = "system.s3.acl"
+OBJECT_ACLS: Final = "system.s3.object-acls"
+OWNERSHIP: Final = "system.s3.ownership"
+RESTORABLE: Final = (METADATA, IMPLICIT, CORS, CREATED, POLICY, BUCKET_ACL, OBJECT_ACLS, OWNERSHIP)
+ACL_HEADER: Final = "x-amz-acl"  # This and the next are stored among an object's headers, but no download repeats them.
+TAGS_HEADER: Final = "x-amz-tagging"
 EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
 
 Headers = tuple[tuple[str, str], ...]
@@ -89,7 +96,8 @@ def without_digests(file: File) -> Xattrs:
     """Return the extended attributes that a file keeps when its content changes."""
     if not file.xattrs or (old := metadata_of(file)) is _NONE:
         return file.xattrs
-    return with_xattr(file, METADATA, encode(ObjectMetadata(headers=old.headers, copied_from=old.copied_from)))
+    headers = tuple([each for each in old.headers if each[0] != ACL_HEADER])  # The writer may lack the right to publish.
+    return with_xattr(file, METADATA, encode(ObjectMetadata(headers=headers, copied_from=old.copied_from)))
 
 
 def opaque_etag(*identity: int | str) -> str:

@@ -27,7 +27,7 @@ KAFKA_ACL_FILTERS_MAX: Final = 1_000  # per DeleteAcls request; each filter read
 ANY: Final = 1  # in a filter, it matches every resource type, pattern type, operation or permission
 DONE: Final = {"error_code": Code.NONE, "error_message": None}
 _RESOURCE_TYPES: Final = frozenset(ResourceType) - {*PATH_TYPES, ResourceType.FLEET, ResourceType.BACKUP}
-_OPERATIONS: Final = frozenset(Operation) - {Operation.EXEC, Operation.SUPERUSER, Operation.DEPLOY}
+_OPERATIONS: Final = frozenset(Operation) - {Operation.EXEC, Operation.SUPERUSER, Operation.DEPLOY, Operation.PUBLISH}
 _SUBJECT_KINDS: Final = {"User": "user", "Role": "role"}
 
 

@@ -1,0 +1,82 @@
+"""What anyone may read in a bucket, without signing in (docs/decisions/0122-public-reads.md).
+
+Each source of public access keeps its rules in its own extended attribute of the bucket, so none can undo another's.
+A pattern is a key, or a prefix followed by `*`. It is compared with the same decoded key by which the object is found.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+import msgspec
+
+from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace.inodes import Inode
+
+PUBLIC_READ: Final = "public-read"
+ACLS_DISABLED: Final = b"BucketOwnerEnforced"  # a value of stored.OWNERSHIP
+_SOURCES: Final = {
+    stored.PUBLIC: "fleet file",
+    stored.POLICY: "bucket policy",
+    stored.BUCKET_ACL: "bucket ACL",
+    stored.OBJECT_ACLS: "object ACLs",
+}
+
+
+class Rules(msgspec.Struct, frozen=True, array_like=True):
+    """The public access from one source. It names its bucket, so a renamed directory or a restored copy is private."""
+
+    bucket: str
+    reads: tuple[str, ...] = ()  # patterns of keys
+    lists: tuple[str, ...] = ()  # patterns of a listing's prefix
+    document: str = ""  # the policy as its author sent it
+
+
+class Exposure(NamedTuple):
+    """Something public, as an owner sees it. From "object ACLs", it covers only the objects whose ACL is `public-read`."""
+
+    pattern: str
+    access: str  # "read" or "list"
+    source: str
+
+
+_decode: Final = lru_cache(256)(msgspec.msgpack.Decoder(Rules).decode)
+
+
+def encode_prefixes(bucket: str, prefixes: Iterable[str]) -> bytes:
+    """Return the value of stored.PUBLIC that makes these prefixes readable, or b"" for none."""
+    reads = tuple(sorted({f"{prefix}*" for prefix in prefixes}))
+    return stored.encode(Rules(bucket, reads)) if reads else b""
+
+
+def rules_of(bucket: str, directory: Inode) -> dict[str, Rules]:
+    """Return the rules that are in effect for the bucket with this name and directory, by extended attribute."""
+    ignored = (stored.BUCKET_ACL, stored.OBJECT_ACLS) if stored.xattr(directory, stored.OWNERSHIP) == ACLS_DISABLED else ()
+    found = {name: _decode(value) for name, value in directory.xattrs if name in _SOURCES and name not in ignored}
+    return {name: rules for name, rules in found.items() if rules.bucket == bucket}
+
+
+def _matches(patterns: Iterable[str], key: str) -> bool:
+    return any(key.startswith(pattern[:-1]) if pattern.endswith("*") else key == pattern for pattern in patterns)
+
+
+def may_read(rules: dict[str, Rules], key: str, headers: stored.Headers = ()) -> bool:
+    """Return whether anyone may read the object with this key and these stored headers."""
+    has_acl = (stored.ACL_HEADER, PUBLIC_READ) in headers
+    return any(_matches(each.reads, key) for name, each in rules.items() if has_acl or name != stored.OBJECT_ACLS)
+
+
+def may_list(rules: dict[str, Rules], prefix: str) -> bool:
+    """Return whether anyone may list the keys with this prefix."""
+    return any(_matches(each.lists, prefix) for each in rules.values())
+
+
+def exposures(bucket: str, directory: Inode) -> list[Exposure]:
+    """Return all that is public in the bucket with this name and directory."""
+    found = set()
+    for name, rules in rules_of(bucket, directory).items():
+        found |= {Exposure(pattern, "read", _SOURCES[name]) for pattern in rules.reads}
+        found |= {Exposure(pattern.removesuffix("*") + "*", "list", _SOURCES[name]) for pattern in rules.lists}
+    return sorted(found)

@@ -1,0 +1,43 @@
+"""Reads and changes the settings of buckets, and the tags and ACLs of objects. The functions raise FilesError."""
+
+from __future__ import annotations
+
+from loggos.files.commands import SETTINGS_LEVEL, Caller, SetBucketSetting, SetObjectHeader
+from loggos.files.errors import ErrorKind, FilesError
+from loggos.files.namespace import object_metadata as stored
+from loggos.files.objects import keys
+from loggos.files.objects.store import ObjectStore
+from loggos.files.objects.writing import check_current
+
+
+def are_available(store: ObjectStore) -> bool:
+    """Return whether all nodes are known to understand settings."""
+    return store.files.context.log.level >= SETTINGS_LEVEL
+
+
+async def require_level(store: ObjectStore) -> None:
+    """Raise FilesError while some node would not understand a setting."""
+
+    def check() -> None:
+        if not are_available(store):
+            reason = f"Tags, lifecycle rules and public reads need feature level {SETTINGS_LEVEL}: upgrade all nodes"
+            raise FilesError(ErrorKind.RETRY, reason)
+
+    await check_current(store.files, check)
+
+
+async def bucket_setting(store: ObjectStore, by: Caller, bucket: str, name: str) -> bytes:
+    """Return a setting of a bucket, or b"" if it has none."""
+    return stored.xattr(await store.bucket(by, bucket), name)
+
+
+async def set_bucket_setting(store: ObjectStore, by: Caller, bucket: str, name: str, value: bytes) -> None:
+    """Store a setting of a bucket, or remove it if `value` is empty."""
+    await require_level(store)
+    await store.submit(SetBucketSetting(by, keys.bucket_path(bucket), name, value))
+
+
+async def set_object_header(store: ObjectStore, by: Caller, bucket: str, key: str, name: str, value: str) -> None:
+    """Store one header of an object, or remove it if `value` is empty."""
+    await require_level(store)
+    await store.submit(SetObjectHeader(by, keys.key_path(bucket, key), name, value))
