@@ -12,6 +12,7 @@ from loggos.files.s3 import (
     cors,
     documents,
 )
+from loggos.files.s3.absent_features import respond
 from loggos.files.s3.call import (
     NO_CONTENT,
     Route,
@@ -56,11 +57,6 @@ async def delete(call: S3Call) -> HttpResponse:
     return NO_CONTENT
 
 
-async def _constant(response: HttpResponse, call: S3Call) -> HttpResponse:
-    await call.store.bucket(call.who.by, call.bucket)
-    return response
-
-
 async def get_cors(call: S3Call) -> HttpResponse:
     """GetBucketCors: return the rules."""
     await call.store.bucket(call.who.by, call.bucket)
@@ -85,9 +81,8 @@ ROUTES: Routes = {
     "GET /": Route("ListBuckets", list_buckets, (), ("prefix", "continuation-token", "max-buckets")),
     "PUT /bucket": Route("CreateBucket", create, (Operation.CREATE,)),
     "DELETE /bucket": Route("DeleteBucket", delete, (Operation.DELETE,)),
-    "HEAD /bucket": Route("HeadBucket", partial(_constant, HttpResponse(headers=f"x-amz-bucket-region: {_REGION}\r\n"))),
-    "GET /bucket?location": Route("GetBucketLocation", partial(_constant, document("LocationConstraint"))),
-    "GET /bucket?versioning": Route("GetBucketVersioning", partial(_constant, document("VersioningConfiguration"))),
+    "HEAD /bucket": Route("HeadBucket", partial(respond, HttpResponse(headers=f"x-amz-bucket-region: {_REGION}\r\n"))),
+    "GET /bucket?location": Route("GetBucketLocation", partial(respond, document("LocationConstraint"))),
     "GET /bucket?cors": Route("GetBucketCors", get_cors),
     "PUT /bucket?cors": Route("PutBucketCors", put_cors, (Operation.ALTER,)),
     "DELETE /bucket?cors": Route("DeleteBucketCors", delete_cors, (Operation.ALTER,)),

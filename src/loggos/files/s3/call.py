@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from loggos.files.http import HttpRequest, HttpResponse
 from loggos.files.objects.store import ObjectStore
-from loggos.files.s3 import http_headers
+from loggos.files.s3 import checksums, http_headers
 from loggos.files.s3.body import Body
 from loggos.files.s3.errors import S3Error
 from loggos.files.s3.sign_in import Requester
@@ -76,10 +76,18 @@ class S3Call:
     def _read_query(self, parameters: Mapping[str, str]) -> None:
         headers = self.headers = dict(self.headers)
         for name, value in parameters.items():
+            if checksums.is_placeholder(name.lower(), value, parameters):
+                continue
             if name.lower().startswith("x-amz-"):
                 headers[name.lower()] = http_headers.from_text(name.lower(), value)
             elif name not in ("content-type", "content-md5"):  # A URL of Signature Version 2 repeats these headers.
                 self.parameters[name] = value
+
+    async def check_owner(self, bucket: str, expected: str) -> None:
+        """Raise S3Error unless the bucket belongs to the user whom the request expects."""
+        if (await self.store.bucket(self.who.by, bucket)).owner != expected:
+            advice = "send the name of the user who owns it, or no expected bucket owner"
+            raise S3Error(403, "AccessDenied", f"The bucket {bucket} does not belong to {expected:.64}: {advice}")
 
     @property
     def location(self) -> str:
@@ -93,7 +101,7 @@ class S3Call:
 class Route(NamedTuple):
     """An operation of S3. It needs `rights` on the request's path, or without any, only that the user may see that path.
 
-    `accepts` names the parameters and the headers that the handler reads. Any others get 501.
+    `accepts` names the parameters and the headers that the handler reads. unsupported.py decides about any others.
     """
 
     name: str

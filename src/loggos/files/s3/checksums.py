@@ -84,6 +84,12 @@ def algorithm_of(headers: Mapping[str, str]) -> str:
     return algorithm
 
 
+def is_placeholder(name: str, value: str, parameters: Mapping[str, str]) -> bool:
+    """Return whether a URL's parameter is the checksum of an empty body, which an SDK adds if it presigns without the content."""
+    algorithm = parameters.get("x-amz-sdk-checksum-algorithm", "CRC32").upper()
+    return name == HEADERS.get(algorithm) and value == encode(start(algorithm))
+
+
 def without_checksums(headers: Mapping[str, str]) -> dict[str, str]:
     """Return the other headers."""
     return {name: value for name, value in headers.items() if not name.startswith("x-amz-checksum-")}

@@ -1,11 +1,13 @@
-"""The S3 operations that copy. A copy shares its source's blocks, which are read only for a checksum that is not stored."""
+"""The S3 operations that copy. A copy shares its source's blocks, which are read only for a digest that is not stored."""
 
 from __future__ import annotations
 
 import asyncio
 import re
+from itertools import product
 from typing import Final
 
+from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.namespace.object_metadata import Digests
 from loggos.files.objects.keys import object_path
@@ -23,7 +25,6 @@ from loggos.files.s3.call import (
     Routes,
     S3Call,
     number,
-    parse_query,
     unquote,
 )
 from loggos.files.s3.documents import document, timestamp
@@ -36,29 +37,44 @@ _DIRECTIVE: Final = "x-amz-metadata-directive"
 _RANGE: Final = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
 
 
+async def _find(call: S3Call, action: str, path: str) -> ObjectInfo:
+    bucket, _, key = unquote(path).removeprefix("/").partition("/")
+    if not key:
+        raise S3Error(400, "InvalidArgument", f"{SOURCE} is invalid: send BUCKET/KEY, percent-encoded")
+    await call.who.require(action, object_path(bucket, key), Operation.READ)
+    if expected := call.headers.get("x-amz-source-expected-bucket-owner"):
+        await call.check_owner(bucket, expected)
+    return await call.store.stat(call.who.by, bucket, key)
+
+
 async def _source(call: S3Call, action: str) -> ObjectInfo:
     """Return the object to copy, if the user may read it and the request's conditions on it hold."""
-    path, _, query = call.headers[SOURCE].partition("?")
-    unsupported.check_parameters(parse_query(query), ())
-    bucket, _, key = unquote(path).removeprefix("/").partition("/")
-    await call.who.require(action, object_path(bucket, key), Operation.READ)
-    source = await call.store.stat(call.who.by, bucket, key)
+    path, _, version = call.headers[SOURCE].partition("?versionId=")
+    unsupported.check_version(version)
+    try:
+        source = await _find(call, action, path.replace("+", " "))
+    except FilesError as error:
+        if error.kind is not ErrorKind.NO_KEY or "+" not in path:
+            raise
+        source = await _find(call, action, path)  # Amazon reads a plus as a space, but programs for MinIO leave it unencoded.
     if not http_headers.check_conditions(call.headers, source.etag, source.modified_ms, f"{SOURCE}-"):
         raise http_headers.precondition_failed()
     return source
 
 
-async def _digests(call: S3Call, source: ObjectInfo, algorithm: str, start: int, end: int) -> Digests:
-    if not algorithm:
-        return Digests()
-    if (algorithm, end - start, checksums.FULL_OBJECT) == (source.algorithm, source.size, checksums.type_of(source.checksum)):
-        return Digests(algorithm=algorithm, checksum=source.checksum)
-    total = checksums.start(algorithm)
-    async for packet in call.store.files.read(source.path, source.file, start, end):
-        for data in packet:
-            total.update(data)
-        await asyncio.sleep(0)
-    return Digests(algorithm=algorithm, checksum=checksums.encode(total))
+async def _digests(call: S3Call, source: ObjectInfo, algorithm: str, start: int, end: int, needs_md5: bool = False) -> Digests:
+    is_whole = end - start == source.size
+    has_checksum = is_whole and (algorithm, checksums.FULL_OBJECT) == (source.algorithm, checksums.type_of(source.checksum))
+    has_md5 = is_whole and "-" not in source.etag
+    total = checksums.start(algorithm) if algorithm and not has_checksum else None
+    md5 = checksums.start("MD5") if needs_md5 and not has_md5 else None
+    if hashes := [each for each in (total, md5) if each]:
+        async for packet in call.store.files.read(source.path, source.file, start, end):
+            for each, data in product(hashes, packet):
+                each.update(data)
+            await asyncio.sleep(0)
+    stored = Digests(source.etag if has_md5 else "", algorithm, source.checksum if has_checksum else "")
+    return Digests(md5.digest().hex() if md5 else stored.md5, algorithm, checksums.encode(total) if total else stored.checksum)
 
 
 async def copy_object(call: S3Call) -> HttpResponse:
@@ -68,7 +84,8 @@ async def copy_object(call: S3Call) -> HttpResponse:
     condition = http_headers.write_condition(call.headers)
     algorithm = call.body.algorithm
     source = await _source(call, "CopyObject")
-    if (source.path, source.key) == (object_path(call.bucket, call.key), call.key) and directive == "COPY" and not algorithm:
+    has_changes = directive == "REPLACE" or algorithm or unsupported.STORAGE_CLASS in call.headers
+    if (source.path, source.key) == (object_path(call.bucket, call.key), call.key) and not has_changes:
         raise S3Error(400, "InvalidRequest", f"Copying an object to itself changes nothing: send {_DIRECTIVE}: REPLACE")
     headers = source.headers if directive == "COPY" else http_headers.to_store(call.headers)
     digests = await _digests(call, source, algorithm, 0, source.size) if algorithm else None
@@ -94,7 +111,7 @@ async def copy_part(call: S3Call) -> HttpResponse:
     upload = await uploads.find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
     source = await _source(call, "UploadPartCopy")
     start, end = _source_range(call.headers.get(_SOURCE_RANGE), source.size)
-    digests = await _digests(call, source, upload.algorithm, start, end)
+    digests = await _digests(call, source, upload.algorithm, start, end, needs_md5=True)
     etag, modified_ms = await uploads.copy_part(call.who.by, call.bucket, call.key, upload.id, part, source, start, end, digests)
     checksum = documents.checksum(digests.algorithm, digests.checksum)
     return document("CopyPartResult", checksum, ETag=f'"{etag}"', LastModified=timestamp(modified_ms))

@@ -44,7 +44,7 @@ def to_store(headers: Mapping[str, str]) -> Headers:
     """Return the headers of an upload that its downloads repeat. Raises S3Error if they are too large or invalid."""
     stored = {name: value for name, value in headers.items() if name.startswith(USER_METADATA)}
     user_bytes = sum([len(name) - len(USER_METADATA) + len(value) for name, value in stored.items()])
-    stored.update({name: headers[name] for name in STORED if headers.get(name)})
+    stored.update({name: headers[name] for name in (*STORED, "x-amz-website-redirect-location") if headers.get(name)})
     codings = [coding for coding in stored.pop("content-encoding", "").split(",") if coding.strip().lower() != "aws-chunked"]
     if any(codings):
         stored["content-encoding"] = ",".join(codings).strip()

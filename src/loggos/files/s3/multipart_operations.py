@@ -54,6 +54,7 @@ async def upload_part(call: S3Call) -> HttpResponse:
     """UploadPart. The part gets a checksum of the upload's algorithm, whichever the client has sent."""
     uploads = MultipartUploads(call.store)
     body = call.body
+    body.compute("MD5")
     part = number(call.parameters, "partNumber", 0)
     upload = await uploads.find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
     if upload.algorithm:

@@ -13,6 +13,7 @@ from loggos.files.http import ClientDisconnected, HttpRequest, HttpResponse
 from loggos.files.objects.keys import bucket_path, object_path
 from loggos.files.objects.store import ObjectStore
 from loggos.files.s3 import (
+    absent_features,
     bucket_operations,
     checksums,
     copy_operations,
@@ -47,8 +48,8 @@ logger = logging.getLogger(__name__)
 ROUTES: Final[Routes] = {
     **bucket_operations.ROUTES, **list_operations.ROUTES, **read_operations.ROUTES, **write_operations.ROUTES,
     **copy_operations.ROUTES, **multipart_operations.ROUTES,
+    **absent_features.ROUTES,
 }  # fmt: skip
-_SUBRESOURCES: Final = frozenset(re.findall(r"\?(\S+)", " ".join(ROUTES)))
 _MEDIA: Final = re.compile(r"(?:audio|video)/[a-z0-9.-]+(?:;[^,]*)?")  # A browser uses the last of several types.
 
 
@@ -63,13 +64,12 @@ def _sandbox(content_type: str) -> str:
 def _find_route(call: S3Call) -> Route:
     """Return a request's operation. Raises S3Error if it is not supported."""
     name = f"{call.request.method} {'/bucket/key' if call.key else '/bucket' if call.bucket else '/'}"
-    subresources = sorted(_SUBRESOURCES.intersection(call.parameters))
+    subresources = [each for each in call.parameters if f"{name}?{each}" in ROUTES and " " not in each]
     name += "".join([f"?{each}" for each in subresources]) + (" copy" if copy_operations.SOURCE in call.headers else "")
     if (route := ROUTES.get(name)) is None:
         raise unsupported.not_implemented(f"The operation {name:.100}")
     if call.parameters:
-        ignored = unsupported.added_to_link(call.parameters) if route.handler is read_operations.get_object else ()
-        unsupported.check_parameters(call.parameters, {*subresources, *route.accepts, *ignored})
+        unsupported.check_parameters(call.request.method, call.key, call.parameters, (*subresources, *route.accepts))
     return route
 
 
@@ -161,7 +161,7 @@ class S3Server:
         self.calls[route.name] += 1
         began_s = self._clock.monotonic()
         try:
-            unsupported.check_headers(call.headers, route.accepts)
+            unsupported.check_headers(call.request.method, call.headers, route.accepts)
             if route.handler is write_operations.post_object:
                 await self._open_form(call)
             else:
@@ -184,7 +184,7 @@ class S3Server:
         form.check_policy(call.bucket, self._clock.wall_ms() / 1000)
         call.key = form.fields["key"]
         call.headers = form.headers()
-        unsupported.check_headers(call.headers, ())
+        unsupported.check_headers("POST", call.headers, ())
         call.body = Body(call.request, call.headers, None, form)
         call.body.compute("MD5")
         call.body.add(form.feed(form.rest))
@@ -226,6 +226,8 @@ async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
     elif call.bucket:
         await call.who.require_visible(route.name, path)
     try:
+        if expected := call.headers.get("x-amz-expected-bucket-owner"):
+            await call.check_owner(call.bucket, expected)
         return await route.handler(call)
     except FilesError as error:
         if error.kind is ErrorKind.ACCESS_DENIED:

@@ -1,4 +1,4 @@
-"""Parses and checks AWS signatures: version 4 in headers, URLs, forms and chunks, and version 2 in URLs and forms.
+"""Parses and checks AWS signatures: versions 4 and 2 in headers, URLs and forms, and version 4 in chunks.
 
 Parsing checks all that needs no secret: the syntax, the time, and that every x-amz-* header is signed. Any region is accepted.
 Text from a request's head is Latin-1, so that it encodes to the bytes that the client signed. No error quotes a signature.
@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from loggos.files.s3.errors import S3Error
-from loggos.protocols.s3_fencing import LOCK_HEADER, LOCK_TOKEN_HEADER
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 UNSIGNED_PAYLOAD: Final = "UNSIGNED-PAYLOAD"
@@ -30,7 +29,6 @@ _V4_FORM: Final = ("x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-s
 _V4_URL: Final = (*_V4_FORM, "x-amz-signedheaders", "x-amz-expires")
 _V2_FORM: Final = ("awsaccesskeyid", "signature")
 _V2_URL: Final = (*_V2_FORM, "expires")
-AUTH_PARAMETERS: Final = frozenset((*_V4_URL, *_V2_URL, PAYLOAD_HASH, SESSION_TOKEN, LOCK_HEADER, LOCK_TOKEN_HEADER))
 V2_SIGNED_PARAMETERS: Final = re.compile(
     "accelerate|acl|analytics|cors|delete|inventory|lifecycle|location|logging|metrics|notification|object-lock|partNumber|policy"
     "|replication|requestPayment|response-.*|restore|select|select-type|tagging|torrent|uploadId|uploads|versionId|versioning"
@@ -100,8 +98,11 @@ def access_denied(reason: str, **details: str) -> S3Error:
     return S3Error(403, "AccessDenied", reason, **details)
 
 
-def parse_request(method: str, target: str, headers: Mapping[str, str], now_s: float) -> Signature:
-    """Return the signature in a request's headers or URL. Raises S3Error if it is missing, malformed or out of date."""
+def parse_request(method: str, target: str, headers: Mapping[str, str], now_s: float, host_bucket: str = "") -> Signature:
+    """Return the signature in a request's headers or URL. Raises S3Error if it is missing, malformed or out of date.
+
+    `host_bucket` is the bucket that the host name names. Version 2 signs it as the start of the path.
+    """
     path, _, text = target.partition("?")
     parts = [part.partition("=") for part in text.replace("+", " ").split("&") if part]
     query = [(unquote(name, "latin-1"), unquote(value, "latin-1")) for name, _, value in parts]
@@ -112,8 +113,8 @@ def parse_request(method: str, target: str, headers: Mapping[str, str], now_s: f
         raise S3Error(400, "InvalidArgument", "The request has several signatures: sign either its headers or its URL")
     if is_v4_url:
         return _parse_v4_url(method, path, query, parameters, headers, now_s)
-    if is_v2_url:
-        return _parse_v2_url(method, path, query, parameters, headers, now_s)
+    if is_v2_url or headers.get("authorization", "").startswith("AWS "):
+        return _parse_v2(method, f"/{host_bucket}{path}" if host_bucket else path, query, parameters, headers, now_s)
     if not headers.get("authorization"):
         raise access_denied("The request is not signed: `loggos client-config boto3` prints the settings for S3")
     signature = _parse_v4_header(method, path, query, headers, now_s)
@@ -145,6 +146,17 @@ def _check_not_expired(expires_s: float, now_s: float) -> None:
         raise access_denied("Request has expired: ask for another presigned URL")
 
 
+def _current_timestamp(headers: Mapping[str, str], now_s: float) -> str:
+    timestamp, signed_s = _parse_time(headers.get("x-amz-date", headers.get("date", "")))
+    if signed_s < 0:
+        raise access_denied("The request's time is before 1970: set the client's clock")
+    if abs(now_s - signed_s) > CLOCK_SKEW_S_MAX:
+        reason = f"The request's time differs from this node's by {abs(now_s - signed_s):.0f} s: synchronise the clocks"
+        server_time = f"{datetime.fromtimestamp(now_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        raise S3Error(403, "RequestTimeTooSkewed", reason, RequestTime=timestamp, ServerTime=server_time)
+    return timestamp
+
+
 # --- version 4 ------------------------------------------------------------------------------------------------------------------
 
 
@@ -156,11 +168,7 @@ def _parse_v4_header(method: str, path: str, query: _Query, headers: Mapping[str
     code = "AuthorizationHeaderMalformed"
     parts = dict([part.strip().partition("=")[::2] for part in rest.split(",")])
     credential, names, value = _required(parts, ("Credential", "SignedHeaders", "Signature"), 400, code)
-    timestamp, signed_s = _parse_time(headers.get("x-amz-date", headers.get("date", "")))
-    if abs(now_s - signed_s) > CLOCK_SKEW_S_MAX:
-        reason = f"The request's time differs from this node's by {abs(now_s - signed_s):.0f} s: synchronise the clocks"
-        server_time = f"{datetime.fromtimestamp(now_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
-        raise S3Error(403, "RequestTimeTooSkewed", reason, RequestTime=timestamp, ServerTime=server_time)
+    timestamp = _current_timestamp(headers, now_s)
     key_id, scope = _parse_credential(algorithm, credential, timestamp, code)
     if PAYLOAD_HASH not in headers:
         raise S3Error(400, "InvalidRequest", f"The header {PAYLOAD_HASH} is missing: send the body's hash or {UNSIGNED_PAYLOAD}")
@@ -241,21 +249,28 @@ def _signing_key(secret: str, scope: str) -> bytes:
 # --- version 2 ------------------------------------------------------------------------------------------------------------------
 
 
-def _parse_v2_url(
+def _parse_v2(
     method: str, path: str, query: _Query, parameters: Mapping[str, str], headers: Mapping[str, str], now_s: float
 ) -> Signature:
-    key_id, value, expires = _required(parameters, _V2_URL, 403, "AccessDenied")
-    _check_not_expired(int(expires) if _SECONDS.fullmatch(expires) else 0, now_s)
+    if is_presigned := "authorization" not in headers:
+        key_id, value, time = _required(parameters, _V2_URL, 403, "AccessDenied")
+        _check_not_expired(int(time) if _SECONDS.fullmatch(time) else 0, now_s)
+    else:
+        key_id, _, value = headers["authorization"].removeprefix("AWS ").rpartition(":")
+        if not key_id:
+            raise S3Error(400, "InvalidArgument", "The Authorization header is invalid: write AWS KEY:SIGNATURE")
+        _current_timestamp(headers, now_s)
+        time = "" if "x-amz-date" in headers else headers["date"]
     # Signers repeat headers in the query. The copies must agree, or the one that is not verified could take effect.
     fields = {name: headers.get(name, "") for name in ("content-md5", "content-type")}
     for name, text in (*headers.items(), *[(name.lower(), text.strip(" \t")) for name, text in query]):
         is_signed = name.startswith("x-amz-") or name in fields
         if is_signed and (fields.setdefault(name, text) != text or "\n" in name + text or ":" in name):
             raise S3Error(403, "SignatureDoesNotMatch", f"The request's {name!r} is not the one that was signed: send that one")
-    lines = [method, fields["content-md5"], fields["content-type"], expires]
+    lines = [method, fields["content-md5"], fields["content-type"], time]
     lines += [f"{name}:{text}" for name, text in sorted(fields.items()) if name.startswith("x-amz-")]
     signed = sorted([pair for pair in query if V2_SIGNED_PARAMETERS.fullmatch(pair[0])], key=lambda pair: pair[0])
     resource = "?" * bool(signed) + "&".join([f"{name}={text}" if text else name for name, text in signed])
     spellings = _spellings(path) + [f"{path}/"] * (path.count("/") == 1)  # a bucket is signed with a final slash
     texts = ["\n".join([*lines, spelling + resource]).encode("latin-1") for spelling in spellings]
-    return Signature(key_id, value, tuple(texts), fields, True)
+    return Signature(key_id, value, tuple(texts), fields, is_presigned)

@@ -1,32 +1,48 @@
-"""Rejects what Loggos leaves out of S3. Only listed parameters and headers pass, so that no feature is accepted and ignored."""
+"""Rejects a parameter or header if ignoring it would change what is stored, or drop a protection. All others are ignored."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
 from loggos.files.s3.errors import S3Error
-from loggos.files.s3.signatures import AUTH_PARAMETERS, V2_SIGNED_PARAMETERS
 
 USER_METADATA: Final = "x-amz-meta-"
+_READS: Final = ("GET", "HEAD")
 _CONDITIONS: Final = ("if-match", "if-none-match", "if-unmodified-since", "content-range")
-_ALWAYS: Final = frozenset({
-    *AUTH_PARAMETERS, "x-id", "x-amz-user-agent", "x-amz-api-version", "x-amz-content-sha256", "x-amz-decoded-content-length",
-    "x-amz-trailer", "x-amz-sdk-checksum-algorithm", "x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type",
-    "x-amz-checksum-crc32", "x-amz-checksum-crc32c", "x-amz-checksum-crc64nvme", "x-amz-checksum-sha1", "x-amz-checksum-sha256",
-    # These permit something, and ask for nothing.
-    "x-amz-te", "x-amz-request-payer", "x-amz-bypass-governance-retention",
-})  # fmt: skip
+_SIGNIFICANT_HEADER: Final = re.compile(
+    r"x-amz-(?:acl|grant-|tagging|object-ownership|copy-source|rename-source|write-offset|loggos-(?!lock(?:-token)?$)"
+    r"|checksum-(?!(?:algorithm|mode|type|crc32c?|crc64nvme|sha1|sha256)$)|(?!meta-).*(?:encryption|object-lock|\bif-))"
+)
+# These select another operation. Signature Version 2 signs a name with `=` or `&` like the parameters that it spells.
+_OF_DOWNLOADS: Final = (
+    "acl|annotation|attributes|legal-hold|partNumber|retention|tagging|torrent|uploadId|uploads|response-.*[=&].*"
+)
+_DOWNLOAD_SUBRESOURCE: Final = re.compile(_OF_DOWNLOADS, re.IGNORECASE | re.DOTALL)
+_SUBRESOURCE: Final = re.compile(
+    f"{_OF_DOWNLOADS}|abac|accelerate|analytics|append|cors|delete|encryption|events|intelligent-tiering|inventory|lifecycle"
+    "|list-type|location|logging|metadataConfiguration|metadata.*Table|metrics|notification|object-lock|ownershipControls"
+    "|policy|policyStatus|publicAccessBlock|renameObject|replication.*|requestPayment|restore|select|session|versioning|versions"
+    "|website",
+    re.IGNORECASE | re.DOTALL,
+)
+STORAGE_CLASS: Final = "x-amz-storage-class"
+_STORAGE_CLASSES: Final = (  # They select a price at Amazon. Every object is stored and reported as STANDARD.
+    "", "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
+    "DEEP_ARCHIVE",
+)  # fmt: skip
 _DEFAULTS: Final = {  # values that ask for what Loggos does anyway
     "x-amz-acl": ("", "private", "bucket-owner-full-control"),
-    "x-amz-storage-class": ("", "standard"),
+    "x-amz-object-lock-legal-hold": ("off",),
+    "x-amz-object-lock-event-hold": ("off",),
+    "x-amz-server-side-encryption": ("",),
+    "x-amz-server-side-encryption-bucket-key-enabled": ("false",),
     "x-amz-object-ownership": ("bucketownerenforced",),
     "x-amz-bucket-object-lock-enabled": ("false",),
     "x-amz-tagging": ("",),
     "x-amz-tagging-directive": ("copy", "replace"),
-    "versionid": ("null",),
 }
-_LATER_SUBRESOURCES: Final = ("annotation", "legal-hold", "part", "retention")  # of an object, which version 2 does not sign
 
 
 def not_implemented(feature: str) -> S3Error:
@@ -34,25 +50,29 @@ def not_implemented(feature: str) -> S3Error:
     return S3Error(501, "NotImplemented", f"{feature} is not supported by Loggos: leave it out (see docs/reference/s3.md)")
 
 
-def _is_harmless(name: str, value: str) -> bool:
-    return name in _ALWAYS or name.startswith(USER_METADATA) or value.lower() in _DEFAULTS.get(name, ())
+def check_version(version: str) -> None:
+    """Raise S3Error unless this names the only version that an object has."""
+    if version not in ("", "null"):
+        raise S3Error(400, "InvalidArgument", "Invalid version id specified: Loggos keeps no versions, so leave it out")
 
 
-def added_to_link(parameters: Mapping[str, str]) -> set[str]:
-    """Return the parameters of a download that are not S3's, such as ?v=2 or ?1700000000. A bare word may be a subresource."""
-    names = [name for name, value in parameters.items() if value or not name[:1].isalpha()]
-    return {name for name in names if not V2_SIGNED_PARAMETERS.fullmatch(name) and name not in _LATER_SUBRESOURCES}
-
-
-def check_parameters(parameters: Mapping[str, str], accepted: Collection[str]) -> None:
-    """Raise S3Error for a query parameter, such as a subresource, that the operation would ignore."""
+def check_parameters(method: str, key: str, parameters: Mapping[str, str], accepted: Collection[str]) -> None:
+    """Raise S3Error for a parameter that asks for another operation. In a write, any word without a value may do that."""
+    subresources = _DOWNLOAD_SUBRESOURCE if key and method in _READS else _SUBRESOURCE
     for name, value in parameters.items():
-        if name not in accepted and not _is_harmless(name.lower(), value):
-            raise not_implemented(f"The parameter ?{name:.64} of this request")
+        if name.lower() == "versionid":
+            check_version(value)
+        elif name not in accepted:
+            is_bare_word = not value and name[:1].isalpha()
+            if subresources.fullmatch(name) or (is_bare_word and method not in _READS):
+                raise not_implemented(f"The parameter ?{name:.64} of this {method} request")
 
 
-def check_headers(headers: Mapping[str, str], accepted: Collection[str]) -> None:
-    """Raise S3Error for a header of S3, or a condition, that the operation would ignore."""
+def check_headers(method: str, headers: Mapping[str, str], accepted: Collection[str]) -> None:
+    """Raise S3Error for a header that must not be ignored, unless the operation reads it."""
     for name, value in headers.items():
-        if (name.startswith("x-amz-") or name in _CONDITIONS) and name not in accepted and not _is_harmless(name, value):
+        is_significant = _SIGNIFICANT_HEADER.match(name) or (name in _CONDITIONS and method not in _READS)
+        if is_significant and name not in accepted and value.lower() not in _DEFAULTS.get(name, ()):
             raise not_implemented(f"{name}: {value:.64}" if name in _DEFAULTS else f"The header {name:.64} of this request")
+    if headers.get(STORAGE_CLASS, "").upper() not in _STORAGE_CLASSES:
+        raise S3Error(400, "InvalidStorageClass", f"The storage class {headers[STORAGE_CLASS]:.64} is unknown: use STANDARD")

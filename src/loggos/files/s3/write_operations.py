@@ -63,8 +63,7 @@ async def delete_object(call: S3Call) -> HttpResponse:
 
 
 async def _admit_deletion(call: S3Call, key: str, entry: Element) -> Condition:
-    if entry.findtext("VersionId") not in (None, "", "null"):
-        raise unsupported.not_implemented("VersionId")
+    unsupported.check_version(entry.findtext("VersionId", ""))
     await call.who.require("DeleteObjects", object_path(call.bucket, key), Operation.DELETE)
     etag = entry.findtext("ETag")
     return http_headers.write_condition({} if etag is None else {"if-match": etag})
