@@ -15,20 +15,19 @@ docs/guides/testing.md. This module is cheap to import, because the node's code 
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from loggos.testing.cluster import Cluster, ClusterFailure, Faults, start_cluster
 
 if TYPE_CHECKING:
-    from loggos.testing.fixtures import cluster_fixture
+    from loggos.testing.fixtures import cluster_fixture, postgres_fixture, s3_fixture
 
-__all__ = ["Cluster", "ClusterFailure", "Faults", "cluster_fixture", "start_cluster"]
+__all__ = ["Cluster", "ClusterFailure", "Faults", "cluster_fixture", "postgres_fixture", "s3_fixture", "start_cluster"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import `cluster_fixture` lazily, so that `start_cluster` works without pytest."""
-    if name == "cluster_fixture":
-        from loggos.testing.fixtures import cluster_fixture
-
-        return cluster_fixture
+    """Import the functions that define fixtures lazily, so that `start_cluster` works without pytest."""
+    if name in __all__:
+        return getattr(import_module("loggos.testing.fixtures"), name)
     raise AttributeError(f"module 'loggos.testing' has no attribute {name!r}")

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from loggos.client import Cluster as Client
 
 TESTING_START_TIMEOUT_MS: Final = 90_000  # a test cluster's response to any command; longer than it waits for its nodes
+ENDED_S3_ENDPOINTS: Final[set[str]] = set()  # of S3 fixtures that have ended; a cached client may still name one
 
 
 class ClusterFailure(LoggosError):
@@ -124,6 +125,7 @@ class Cluster:
         self.kafka: Final[str] = ",".join(node["kafka"] for node in self.nodes if "kafka" in node)
         self.webhdfs: Final[list[str]] = [node["webhdfs"] for node in self.nodes if "webhdfs" in node]
         self.s3: Final[list[str]] = [node["s3"] for node in self.nodes if "s3" in node]
+        ENDED_S3_ENDPOINTS.difference_update(self.s3)  # ports are reused
         self.faults = Faults(self)
 
     def send_command(self, what: str, **details: Any) -> dict[str, Any]:

@@ -1,16 +1,20 @@
-"""Creates pytest fixtures that run a test cluster.
+"""Creates pytest fixtures that run a test cluster or a database.
 
-Each depends on the fixture `loggos_server`, which is how the pytest plugin recognizes the tests that need a cluster.
+The pytest plugin recognizes the tests that need a cluster by the fixture `loggos_server`, and those that use S3 by `loggos_aws`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import pytest
 
 from loggos.testing.cluster import Cluster, Server
+
+if TYPE_CHECKING:
+    from loggos.testing.aws import AwsRedirect
+    from loggos.testing.postgres import PostgresServer
 
 Scope = Literal["session", "package", "module", "class", "function"]
 CLUSTERS: Final = pytest.StashKey[list[Cluster]]()  # the running clusters of a test run
@@ -44,3 +48,27 @@ def cluster_fixture(
             running.remove(found)
 
     return cluster
+
+
+def s3_fixture(scope: Scope | Callable[..., Scope] = "session") -> Any:
+    """Return a fixture like `s3_endpoint_url`, with a cluster of its own: `shared_s3 = s3_fixture(scope="module")`."""
+
+    @pytest.fixture(scope=scope)
+    def endpoint(request: pytest.FixtureRequest, loggos_server: Server, loggos_aws: AwsRedirect) -> Iterator[str]:
+        """The S3 endpoint of a cluster, to which S3 clients are led."""
+        with Cluster(loggos_server, files=True) as cluster, loggos_aws.leading_to(cluster.s3[0], request) as url:
+            yield url
+
+    return endpoint
+
+
+def postgres_fixture(scope: Scope | Callable[..., Scope] = "session") -> Any:
+    """Return a fixture like `postgres_url`, with a database of its own: `shared_db = postgres_fixture(scope="module")`."""
+
+    @pytest.fixture(scope=scope)
+    def database(loggos_postgres: PostgresServer) -> Iterator[str]:
+        """The URL of a fresh PostgreSQL database."""
+        with loggos_postgres.database() as url:
+            yield url
+
+    return database

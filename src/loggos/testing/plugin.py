@@ -7,16 +7,18 @@ its own helper.
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Iterator
-from typing import Any, Final
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from loggos.protocols.s3_variables import s3_variables
 from loggos.testing.cluster import Cluster, Server, preload, unload
-from loggos.testing.fixtures import CLUSTERS, Scope, cluster_fixture
+from loggos.testing.fixtures import CLUSTERS, Scope, cluster_fixture, postgres_fixture
+
+if TYPE_CHECKING:
+    from loggos.testing.aws import AwsRedirect
+    from loggos.testing.postgres import PostgresServer
 
 NAMES: Final = (
     b"loggos_cluster",
@@ -27,12 +29,19 @@ NAMES: Final = (
     b"webhdfs_url",
     b"s3_endpoint_url",
 )
+SCOPE_OPTIONS: Final = {
+    "loggos_kafka_scope": ("kafka_cluster", "kafka_bootstrap_servers"),
+    "loggos_files_scope": ("files_cluster", "webhdfs_url", "s3_endpoint_url"),
+    "loggos_postgres_scope": ("postgres_url",),
+}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the ini options `loggos_nodes` and `loggos_scope`."""
+    """Add the ini option `loggos_nodes`, and those for the fixtures' scopes."""
     parser.addini("loggos_nodes", "Number of nodes of the fixture loggos_cluster; 3 survive the loss of one", default="1")
     parser.addini("loggos_scope", "Scope of loggos_cluster: session, package, module, class or function", default="session")
+    for option, names in SCOPE_OPTIONS.items():
+        parser.addini(option, f"Scope of {', '.join(names)}: session, package, module, class or function", default="function")
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
@@ -54,10 +63,23 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Heal the faults that earlier tests injected into running clusters."""
+    """Heal the faults that earlier tests injected into running clusters, and lead S3 clients to this test's cluster."""
+    if "loggos_aws" in getattr(item, "fixturenames", ()):
+        from loggos.testing.aws import redirect_of
+
+        redirect_of(item.config).select(item)
     for cluster in item.config.stash.get(CLUSTERS, []):
         if cluster.faults.any:
             cluster.faults.heal()
+
+
+def pytest_exception_interact(call: pytest.CallInfo[object], report: pytest.TestReport) -> None:
+    """Add the remedy to pytest's error for a fixture whose scope is too narrow."""
+    if call.excinfo and call.excinfo.errisinstance(pytest.fail.Exception):
+        error = str(call.excinfo.value)
+        for option, names in SCOPE_OPTIONS.items():
+            if error.startswith("ScopeMismatch") and any(f"fixture {name} " in error for name in names):
+                report.sections.append(("Loggos", f"To widen the scope of Loggos's fixture, set the pytest option {option}."))
 
 
 def pytest_unconfigure() -> None:
@@ -72,8 +94,9 @@ def loggos_server() -> Server:
 
 
 def configured_scope(fixture_name: str, config: pytest.Config) -> Scope:
-    """Return the fixture scope that the option `loggos_scope` sets."""
-    scope: Scope = config.getini("loggos_scope")
+    """Return the scope that the ini options set for a fixture."""
+    option = next((option for option, names in SCOPE_OPTIONS.items() if fixture_name in names), "loggos_scope")
+    scope: Scope = config.getini(option)
     return scope
 
 
@@ -86,42 +109,46 @@ def zookeeper_hosts(loggos_cluster: Cluster) -> str:
     return loggos_cluster.hosts
 
 
-kafka_cluster = cluster_fixture(nodes=1, scope="function", kafka=True)
+kafka_cluster = cluster_fixture(nodes=1, scope=configured_scope, kafka=True)
 
 
-@pytest.fixture
+@pytest.fixture(scope=configured_scope)
 def kafka_bootstrap_servers(kafka_cluster: Cluster) -> str:
-    """The Kafka bootstrap servers ("host:port") of a cluster that only this test uses."""
+    """The Kafka bootstrap servers ("host:port") of a cluster that by default only this test uses."""
     return kafka_cluster.kafka
 
 
-files_cluster = cluster_fixture(nodes=1, scope="function", files=True)
+files_cluster = cluster_fixture(nodes=1, scope=configured_scope, files=True)
 
 
-@pytest.fixture
+@pytest.fixture(scope=configured_scope)
 def webhdfs_url(files_cluster: Cluster) -> str:
-    """The WebHDFS URL ("http://host:port") of a cluster that only this test uses."""
+    """The WebHDFS URL ("http://host:port") of a cluster that by default only this test uses."""
     return files_cluster.webhdfs[0]
 
 
-@pytest.fixture
-def s3_endpoint_url(files_cluster: Cluster) -> Iterator[str]:
-    """The S3 endpoint of a cluster that only this test uses. During the test, the AWS_* variables lead clients to it."""
-    from loggos.base.users import process_user
+@pytest.fixture(scope="session")
+def loggos_aws(pytestconfig: pytest.Config) -> AwsRedirect:
+    """What leads S3 clients to a test cluster. Every S3 fixture depends on this one."""
+    from loggos.testing.aws import redirect_of
 
-    # Without the developer's own settings, no test can reach a real account.
-    no_files = {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull}
-    earlier = _replace_aws_variables(s3_variables(files_cluster.s3[0], process_user(), "unchecked") | no_files)
-    yield files_cluster.s3[0]
-    _replace_aws_variables(earlier)
+    return redirect_of(pytestconfig)
 
 
-def _replace_aws_variables(variables: dict[str, str]) -> dict[str, str]:
-    earlier = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
-    os.environ.update(variables)
-    boto3: Any = sys.modules.get("boto3")
-    if boto3 is not None:
-        boto3.DEFAULT_SESSION = None  # it keeps the first key that it finds
-    if (s3fs := sys.modules.get("s3fs")) is not None:
-        s3fs.S3FileSystem.clear_instance_cache()  # an instance keeps its endpoint
-    return earlier
+@pytest.fixture(scope=configured_scope)
+def s3_endpoint_url(request: pytest.FixtureRequest, files_cluster: Cluster, loggos_aws: AwsRedirect) -> Iterator[str]:
+    """The S3 endpoint of `files_cluster`. S3 clients are led to it, including boto3 clients that exist already."""
+    with loggos_aws.leading_to(files_cluster.s3[0], request) as url:
+        yield url
+
+
+@pytest.fixture(scope="session")
+def loggos_postgres() -> Iterator[PostgresServer]:
+    """The test run's PostgreSQL server. Every database fixture depends on this one."""
+    from loggos.testing.postgres import PostgresServer
+
+    with closing(PostgresServer()) as server:
+        yield server
+
+
+postgres_url = postgres_fixture(scope=configured_scope)
