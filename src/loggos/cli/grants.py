@@ -27,7 +27,7 @@ Operations = Annotated[
         "--op",
         metavar="NAME",
         help="read, write, create, delete, alter, describe, or another of Kafka's. For fleet: view, logs, deploy, submit, "
-        "exec, superuser [default: all but exec and superuser]",
+        "exec, superuser; for files also publish [default: all but exec, superuser and publish]",
     ),
 ]
 Exact = Annotated[bool, Option("--exact", help="Match only this name, not those that begin with it")]

@@ -46,7 +46,7 @@ class SweepDeleted(Command, frozen=True, tag=2):
 
 # --- changes that users request -------------------------------------------------------------------------------------------------
 
-# A caller in this group has signed in, and the WebHDFS server has checked its grants. No role can have this name. Users exist
+# A caller in this group has passed the check of its grants, or uses S3 without security. No role can have this name. Users exist
 # only from feature level 5 on, so every node that applies such a caller's change knows the group.
 GRANT_HOLDERS: Final = ":granted"
 

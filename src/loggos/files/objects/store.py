@@ -68,10 +68,16 @@ class ObjectInfo:
         self.checksum = metadata.checksum
 
     @property
+    def stored_headers(self) -> Headers:
+        """The stored headers, including the tags and the ACL."""
+        return self._metadata.headers
+
+    @property
     def headers(self) -> Headers:
-        """The stored headers. Other protocols store none, so their files get the content type that their extension implies."""
-        if self._metadata.headers or stored.xattr(self.file, stored.METADATA):
-            return self._metadata.headers
+        """The headers that a download repeats. The files of other protocols get the content type that their extension implies."""
+        shown = tuple([each for each in self._metadata.headers if each[0] not in (stored.ACL_HEADER, stored.TAGS_HEADER)])
+        if shown or self._metadata.etag:
+            return shown
         extension = self.key[self.key.rfind(".") :].lower()
         guess = mimetypes.types_map.get(extension) or mimetypes.common_types.get(extension)  # `guess_type` reads from the disk
         return (("content-type", guess),) if guess else ()

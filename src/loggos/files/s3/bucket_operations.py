@@ -8,7 +8,10 @@ from typing import Final
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
+from loggos.files.namespace.object_metadata import OWNERSHIP
+from loggos.files.objects.settings import set_bucket_setting
 from loggos.files.s3 import (
+    acls,
     cors,
     documents,
 )
@@ -22,6 +25,7 @@ from loggos.files.s3.call import (
 )
 from loggos.files.s3.documents import document, element, owner, timestamp
 from loggos.files.s3.errors import S3Error
+from loggos.files.s3.public_operations import OWNERSHIP_HEADER, settings_at_creation
 from loggos.security.grants import Operation
 
 _REGION: Final = "us-east-1"  # which clients assume by default
@@ -43,11 +47,15 @@ async def list_buckets(call: S3Call) -> HttpResponse:
 async def create(call: S3Call) -> HttpResponse:
     """CreateBucket. Every region's name means this cluster. As in us-east-1, the owner may repeat the request."""
     await documents.read(call.body, "CreateBucketConfiguration", ("LocationConstraint",))
+    settings = await settings_at_creation(call)
     try:
         await call.store.create_bucket(call.who.by, call.bucket)
     except FilesError as error:
         if error.kind is not ErrorKind.BUCKET_OWNED:
             raise
+        settings.pop(OWNERSHIP, None)  # Changing that of an existing bucket needs further rights.
+    for name, value in settings.items():
+        await set_bucket_setting(call.store, call.who.by, call.bucket, name, value)
     return HttpResponse(headers=f"Location: /{call.bucket}\r\n")
 
 
@@ -79,7 +87,7 @@ async def delete_cors(call: S3Call) -> HttpResponse:
 
 ROUTES: Routes = {
     "GET /": Route("ListBuckets", list_buckets, (), ("prefix", "continuation-token", "max-buckets")),
-    "PUT /bucket": Route("CreateBucket", create, (Operation.CREATE,)),
+    "PUT /bucket": Route("CreateBucket", create, (Operation.CREATE,), (*acls.HEADERS, OWNERSHIP_HEADER)),
     "DELETE /bucket": Route("DeleteBucket", delete, (Operation.DELETE,)),
     "HEAD /bucket": Route("HeadBucket", partial(respond, HttpResponse(headers=f"x-amz-bucket-region: {_REGION}\r\n"))),
     "GET /bucket?location": Route("GetBucketLocation", partial(respond, document("LocationConstraint"))),

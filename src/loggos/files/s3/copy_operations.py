@@ -14,6 +14,7 @@ from loggos.files.objects.keys import object_path
 from loggos.files.objects.multipart import MultipartUploads
 from loggos.files.objects.store import ObjectInfo
 from loggos.files.s3 import (
+    acls,
     checksums,
     documents,
     http_headers,
@@ -29,6 +30,7 @@ from loggos.files.s3.call import (
 )
 from loggos.files.s3.documents import document, timestamp
 from loggos.files.s3.errors import S3Error
+from loggos.files.s3.public_operations import acl_to_store
 from loggos.security.grants import Operation
 
 SOURCE: Final = "x-amz-copy-source"
@@ -88,6 +90,7 @@ async def copy_object(call: S3Call) -> HttpResponse:
     if (source.path, source.key) == (object_path(call.bucket, call.key), call.key) and not has_changes:
         raise S3Error(400, "InvalidRequest", f"Copying an object to itself changes nothing: send {_DIRECTIVE}: REPLACE")
     headers = source.headers if directive == "COPY" else http_headers.to_store(call.headers)
+    headers += await acl_to_store(call, "CopyObject")
     digests = await _digests(call, source, algorithm, 0, source.size) if algorithm else None
     etag, modified_ms = await call.store.copy(call.who.by, call.bucket, call.key, source, headers, condition, digests)
     checksum = documents.checksum(algorithm or source.algorithm, (digests or source).checksum)
@@ -119,6 +122,8 @@ async def copy_part(call: S3Call) -> HttpResponse:
 
 _COPY: Final = (SOURCE, *[f"{SOURCE}-{name}" for name in http_headers.CONDITIONS])
 ROUTES: Routes = {
-    "PUT /bucket/key copy": Route("CopyObject", copy_object, WRITES, (*_COPY, _DIRECTIVE, *http_headers.WRITE_CONDITIONS)),
+    "PUT /bucket/key copy": Route(
+        "CopyObject", copy_object, WRITES, (*_COPY, _DIRECTIVE, *http_headers.WRITE_CONDITIONS, *acls.HEADERS)
+    ),
     "PUT /bucket/key?uploadId copy": Route("UploadPartCopy", copy_part, WRITES, (*_COPY, _SOURCE_RANGE, "partNumber")),
 }

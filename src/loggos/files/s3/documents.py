@@ -18,7 +18,7 @@ from loggos.files.s3.unsupported import not_implemented
 
 BYTES_MAX: Final = 4 << 20  # 10,000 parts with checksums take about 2 MB.
 _ELEMENTS_MAX: Final = 50_000  # A part has 4.
-_DEPTH_MAX: Final = 4  # S3's supported documents have 3 levels.
+_DEPTH_MAX: Final = 6  # as deep as a lifecycle rule's tags
 _SLICE_BYTES: Final = 64 << 10  # parsed before yielding to the event loop
 _SPECIAL: Final = re.compile("[&<>\x00-\x1f\ufffe\uffff]")
 _ENTITIES: Final = {"&": "&amp;", "<": "&lt;", ">": "&gt;"}
@@ -85,7 +85,8 @@ class _BoundedBuilder:
     def __init__(self, levels: Sequence[Collection[str]]) -> None:
         self.tree = TreeBuilder()
         self.unknown = ""
-        self._depths = {name: depth for depth, names in enumerate(levels, 2) for name in names}
+        self._places = {(name, depth) for depth, names in enumerate(levels, 2) for name in names}
+        self._names = {name for name, _ in self._places}
         self._depth = self._count = 0
 
     def start(self, name: str, attributes: object) -> None:
@@ -94,9 +95,9 @@ class _BoundedBuilder:
         if self._depth > _DEPTH_MAX or self._count > _ELEMENTS_MAX:
             raise malformed(f"it has more than {_DEPTH_MAX} levels or {_ELEMENTS_MAX} elements")
         name = name.rpartition(":")[2]
-        if self._depth > 1 and name not in self._depths:
+        if self._depth > 1 and name not in self._names:
             self.unknown = name
-        elif self._depths.get(name, 1) != self._depth:
+        elif self._depth > 1 and (name, self._depth) not in self._places:
             raise malformed(f"the element {name} is at the wrong level")
         self.tree.start(name, {})
 

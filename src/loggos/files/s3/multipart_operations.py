@@ -12,6 +12,7 @@ from loggos.files.limits import PARTS_MAX
 from loggos.files.namespace.object_metadata import Digests
 from loggos.files.objects.multipart import MultipartUploads, PartInfo, UploadInfo
 from loggos.files.s3 import (
+    acls,
     checksums,
     documents,
     http_headers,
@@ -27,6 +28,7 @@ from loggos.files.s3.call import (
 )
 from loggos.files.s3.documents import document, element, fields, owner, timestamp
 from loggos.files.s3.errors import S3Error
+from loggos.files.s3.public_operations import acl_to_store
 
 _TYPE: Final = "x-amz-checksum-type"
 _SIZE: Final = "x-amz-mp-object-size"
@@ -44,7 +46,7 @@ async def create(call: S3Call) -> HttpResponse:
     """CreateMultipartUpload: start an upload with the object's headers and checksum algorithm."""
     algorithm = call.body.algorithm
     checksum_type = _checksum_type(algorithm, call.headers.get(_TYPE, ""))
-    headers = http_headers.to_store(call.headers)
+    headers = http_headers.to_store(call.headers) + await acl_to_store(call, "CreateMultipartUpload")
     upload_id = await MultipartUploads(call.store).begin(call.who.by, call.bucket, call.key, headers, algorithm, checksum_type)
     response = document("InitiateMultipartUploadResult", Bucket=call.bucket, Key=call.key, UploadId=upload_id)
     return response._replace(headers=algorithm and f"x-amz-checksum-algorithm: {algorithm}\r\n{_TYPE}: {checksum_type}\r\n")
@@ -132,7 +134,7 @@ async def list_parts(call: S3Call) -> HttpResponse:
 
 
 ROUTES: Routes = {
-    "POST /bucket/key?uploads": Route("CreateMultipartUpload", create, WRITES),
+    "POST /bucket/key?uploads": Route("CreateMultipartUpload", create, WRITES, acls.HEADERS),
     "PUT /bucket/key?uploadId": Route("UploadPart", upload_part, WRITES, ("partNumber",)),
     "POST /bucket/key?uploadId": Route("CompleteMultipartUpload", complete, WRITES, (_SIZE, *http_headers.WRITE_CONDITIONS)),
     "DELETE /bucket/key?uploadId": Route("AbortMultipartUpload", abort, WRITES),

@@ -59,7 +59,11 @@ def _select(call: S3Call, info: ObjectInfo, headers: dict[str, str]) -> tuple[in
 
 async def get_object(call: S3Call) -> HttpResponse:
     """GetObject and HeadObject: return an object, a range of it, or one of its parts."""
-    info = await call.store.stat(call.who.by, call.bucket, call.key)
+    return await respond_with_object(call, await call.store.stat(call.who.by, call.bucket, call.key))
+
+
+async def respond_with_object(call: S3Call, info: ObjectInfo) -> HttpResponse:
+    """Return the response to GetObject or HeadObject for this version of the object."""
     headers = {"ETag": f'"{info.etag}"', "Last-Modified": http_headers.date(info.modified_ms // 1000), "Accept-Ranges": "bytes"}
     headers.update(info.headers)
     for name, value in call.parameters.items():

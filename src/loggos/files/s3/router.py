@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import re
 from collections import Counter, defaultdict
+from copy import copy
 from typing import Final
 
 from loggos.base.errors import ClientError, FrameError, InternalError
@@ -14,6 +15,7 @@ from loggos.files.objects.keys import bucket_path, object_path
 from loggos.files.objects.store import ObjectStore
 from loggos.files.s3 import (
     absent_features,
+    acls,
     bucket_operations,
     checksums,
     copy_operations,
@@ -21,6 +23,9 @@ from loggos.files.s3 import (
     http_headers,
     list_operations,
     multipart_operations,
+    other_sites,
+    public_operations,
+    public_reads,
     read_operations,
     unsupported,
     write_operations,
@@ -36,8 +41,8 @@ from loggos.files.s3.documents import document
 from loggos.files.s3.errors import S3Error, translate
 from loggos.files.s3.forms import read_form
 from loggos.files.s3.sign_in import S3Authenticator
-from loggos.files.s3.signatures import access_denied
-from loggos.files.s3.virtual_hosts import USE_PATH_STYLE, VirtualHosts
+from loggos.files.s3.signatures import NotSignedError, access_denied
+from loggos.files.s3.virtual_hosts import VirtualHosts, fits_path_style
 from loggos.files.service import FileService
 from loggos.node.metrics import Histogram
 from loggos.node.origin_check import OriginCheck, configured_names
@@ -48,7 +53,7 @@ logger = logging.getLogger(__name__)
 ROUTES: Final[Routes] = {
     **bucket_operations.ROUTES, **list_operations.ROUTES, **read_operations.ROUTES, **write_operations.ROUTES,
     **copy_operations.ROUTES, **multipart_operations.ROUTES,
-    **absent_features.ROUTES,
+    **absent_features.ROUTES, **public_operations.ROUTES,
 }  # fmt: skip
 _MEDIA: Final = re.compile(r"(?:audio|video)/[a-z0-9.-]+(?:;[^,]*)?")  # A browser uses the last of several types.
 
@@ -87,7 +92,7 @@ class S3Server:
         self._store = ObjectStore(files)
         self._clock = files.env.clock
         self._origins = OriginCheck(files.context.config)
-        self._virtual_hosts = VirtualHosts(configured_names(files.context.config))
+        self.virtual_hosts = VirtualHosts(configured_names(files.context.config))
         self._serial = 0
         self.authenticator = S3Authenticator(files)
         self.calls = Counter[str]()
@@ -104,6 +109,11 @@ class S3Server:
             if not self._files.has_joined.is_set():
                 await self._files.wait_until_joined()
             call = S3Call(self._store, request)
+            if suspect := self.virtual_hosts.below_own_name(request.headers):
+                if not self._has_bucket(suspect.bucket):
+                    await self._files.read_barrier()  # The bucket may just have been created through another node.
+                if suspect.is_confirmed(call.bucket, self._has_bucket) or not fits_path_style(call):
+                    call = S3Call(self._store, request, suspect.bucket)
             if request.method == "OPTIONS":
                 response = await self._preflight(call)
             else:
@@ -127,20 +137,23 @@ class S3Server:
         return response._replace(headers=f"Date: {date}\r\n{headers}{_sandbox(response.content_type)}{response.headers}")
 
     def _with_addressing_advice(self, error: S3Error, request: HttpRequest) -> S3Error:
-        """Explain the errors that a bucket in the host name causes before sign-in, without revealing whether it exists."""
-        suspects = self._virtual_hosts.suspects(request.headers)
+        """Explain the errors that a bucket in an unknown host name causes before sign-in, without revealing whether it exists."""
+        suspects = self.virtual_hosts.suspects(request.headers)
         if not suspects or error.code not in ("NotImplemented", "SignatureDoesNotMatch"):
+            return error
+        if self.virtual_hosts.below_own_name(request.headers):
             return error
         if error.code == "NotImplemented" and request.target.partition("?")[0] == "/":  # an operation on a bucket, without one
             return suspects[0].error()
-        advice = f"If the host name {suspects[0].host} names the bucket, {USE_PATH_STYLE}"
-        return S3Error(error.status, error.code, f"{error.reason}. {advice}", **error.details)
+        return S3Error(error.status, error.code, f"{error.reason}. {suspects[0].error().reason}", **error.details)
 
     async def _check_addressing(self, call: S3Call) -> None:
-        """Raise S3Error if the request names its bucket in the host name."""
+        """Raise S3Error if a request that was read in path style may name its bucket in the host name."""
+        if call.host_bucket:
+            return
         if call.who.is_proxied_task:  # Its endpoint is its `bucket_url`, which is in no node's configuration.
             return
-        if suspects := self._virtual_hosts.suspects(call.request.headers):
+        if suspects := self.virtual_hosts.suspects(call.request.headers):
             await self._files.read_barrier()  # The bucket may just have been created through another node.
             for suspect in suspects:
                 if suspect.is_confirmed(call.bucket, self._has_bucket):
@@ -171,9 +184,20 @@ class S3Server:
             await self._check_addressing(call)
             if not call.who.is_verified:
                 await self._check_origin(call)
+            elif public_reads.lacks_own_right(call, route) and (response := await self._serve_anyone(call, route)):
+                return response
             return await _authorize_and_run(call, route)
+        except NotSignedError:
+            if (response := await self._serve_anyone(call, route)) is None:
+                raise
+            return response
         finally:
             self.durations[route.name].observe(self._clock.monotonic() - began_s)
+
+    async def _serve_anyone(self, call: S3Call, route: Route) -> HttpResponse | None:
+        call = copy(call)
+        call.who = self.authenticator.anyone(call.request)
+        return await public_reads.serve(call, route)
 
     async def _open_form(self, call: S3Call) -> None:
         """Admit a browser's form. Its fields replace the request's headers, which nothing has signed."""
@@ -184,22 +208,23 @@ class S3Server:
         form.check_policy(call.bucket, self._clock.wall_ms() / 1000)
         call.key = form.fields["key"]
         call.headers = form.headers()
-        unsupported.check_headers("POST", call.headers, ())
+        unsupported.check_headers("POST", call.headers, acls.HEADERS)
         call.body = Body(call.request, call.headers, None, form)
         call.body.compute("MD5")
         call.body.add(form.feed(form.rest))
 
     async def _check_origin(self, call: S3Call) -> None:
-        """Keep other sites from a request that needs no secret, except from the objects that a CORS rule offers them."""
+        """Keep other sites from a request that needs no secret, except from the objects that are offered to them."""
         headers = call.request.headers
         host = headers.get("host", "")
+        # A bucket's name is as safe as its endpoint's, unless that is one label, which may be a top-level domain.
+        if call.host_bucket and "." in (endpoint := host[len(call.host_bucket) + 1 :]).partition(":")[0].rstrip("."):
+            host = endpoint
         if reason := self._origins.rejection_reason(host, None, None):
             raise access_denied(reason)
-        if self._origins.rejection_reason(host, headers.get("origin"), headers.get("sec-fetch-site")):
-            stays_in_bucket = call.key and copy_operations.SOURCE not in call.headers
-            if not (stays_in_bucket and await self._cors_headers(call, call.request.method)):
-                advice = "secure the cluster, or allow the site in the bucket's CORS rules"
-                raise access_denied(f"Without security, S3 rejects requests from the pages of other sites: {advice}")
+        is_other_site = self._origins.rejection_reason(host, headers.get("origin"), headers.get("sec-fetch-site"))
+        if is_other_site and not await other_sites.is_admitted(call):
+            raise access_denied(f"Without security, S3 rejects requests from the pages of other sites: {other_sites.ADVICE}")
 
     async def _cors_headers(self, call: S3Call, method: str) -> str:
         await self._files.read_barrier()

@@ -2,7 +2,7 @@
 
 The signature and the key are checked on every request; the user's rights are cached for the connection. Until security is
 enforced, an access key that does not have the form of an issued one is a user's name, and its signature is not checked.
-The proxy connects from a trusted address on behalf of anyone, so what it forwards always needs a secret.
+The proxy connects from a trusted address on behalf of anyone, so what it forwards needs a secret unless it is public.
 """
 
 from __future__ import annotations
@@ -31,12 +31,14 @@ from loggos.files.sessions import Session, Sessions
 from loggos.protocols.s3_fencing import LOCK_HEADER, LOCK_TOKEN_HEADER, SESSION_TOKEN_PREFIX
 from loggos.security.access import SignInError, client_of
 from loggos.security.access_keys import BUCKET_SEED, KEY_ID, TASK_SEPARATOR, AccessKey, derived_secret
-from loggos.security.grants import Operation, Principal
+from loggos.security.grants import NO_RIGHTS, Operation, Principal
 from loggos.security.task_logins import WORKLOAD_SUFFIX
 
 S3: Final = "s3"  # the protocol's name in the audit log
 _TOKEN: Final = re.compile(r"[1-9][0-9]{0,17}")
 _CLAIMED_TASK: Final = re.compile(rf"([A-Za-z0-9._-]{{1,254}}){TASK_SEPARATOR}({_TOKEN.pattern})")
+ANYONE: Final = Caller(":anyone")  # No user has this name, so a file's permissions for others apply.
+_NO_SIGNATURE: Final = Signature("", "", (), {}, is_presigned=False)
 _CREATE_KEY: Final = "create one with `loggos access-key create`"
 
 
@@ -70,6 +72,16 @@ class Requester:
     async def require(self, action: str, path: str, *operations: Operation) -> None:
         """Raise S3Error unless the user has these rights on the path. `action` names the request in the audit log."""
         await self._check(action, lambda grants: (right for each in operations for right in grants.missing(each, path)))
+
+    async def require_tree(self, action: str, path: str, *operations: Operation) -> None:
+        """Raise S3Error unless the user has these rights on the path and on everything that could be below it."""
+
+        def missing(grants: PathGrants) -> Iterator[MissingRight]:
+            for each in operations:
+                if not grants.allows_tree(each, path):
+                    yield MissingRight(f"the right {each.name} on {path} and everything below it", path, each.name)
+
+        await self._check(action, missing)
 
     async def require_visible(self, action: str, path: str) -> None:
         """Raise S3Error unless the user has some right on the path or below it."""
@@ -122,6 +134,11 @@ class S3Authenticator:
         """Return the signer of a form's policy. The caller must check the fields, by lower-case name, against that policy."""
         return await self._admit(request, signatures.parse_form(fields))
 
+    def anyone(self, request: HttpRequest) -> Requester:
+        """Return the sender of a public read. No grant restricts it, so the caller must apply the bucket's public rules."""
+        session = Session(client_of(S3, request.connection.transport), NO_RIGHTS, None, None, b"", 0)
+        return Requester(self, request.connection, _NO_SIGNATURE, session, ANYONE)
+
     def end(self, connection: HttpConnection) -> None:
         """Forget a connection that has closed."""
         self.sessions.end(connection)
@@ -142,7 +159,7 @@ class S3Authenticator:
         requester.is_proxied_task = is_forwarded and (session.caller is None or bool(self._keys[signature.key_id].task))
         if secret and signature.timestamp:
             requester.chunks = ChunkSignatures(signature, secret)
-        lock, token = _named_lock(signature.fields)
+        lock, token = _named_lock(signature.fields, requester.is_verified)
         if request.method not in ("GET", "HEAD"):
             if by.token:
                 await self._files.check_task(-by.token)
@@ -222,25 +239,28 @@ class S3Authenticator:
         if task := _CLAIMED_TASK.fullmatch(name):
             return Caller(task[1] + WORKLOAD_SUFFIX, (GRANT_HOLDERS,), token=0 if is_presigned else -int(task[2]), address=peer)
         if not self._claimed.is_valid(name):
-            raise _invalid_key("Without security, the access key must be a user's name: see `loggos client-config boto3`")
-        return self._claimed.caller(name, peer)
+            name = "_" + re.sub(r"[^A-Za-z0-9._-]", "_", name[:128])
+        # Without security everybody has every grant, so the made-up keys of a test suite create and share buckets.
+        caller = self._claimed.caller(name, peer)
+        return replace(caller, groups=(*caller.groups, GRANT_HOLDERS))
 
 
 def _invalid_key(reason: str) -> S3Error:
     return S3Error(403, "InvalidAccessKeyId", reason)
 
 
-def _named_lock(fields: Mapping[str, str]) -> tuple[str, int]:
+def _named_lock(fields: Mapping[str, str], is_verified: bool) -> tuple[str, int]:
     """Return the path and the fencing token of the lock that a request names, or "" and 0."""
     lock = fields.get(LOCK_HEADER)
     token = fields.get(LOCK_TOKEN_HEADER)
     has_headers = lock is not None or token is not None
-    if session_token := fields.get(signatures.SESSION_TOKEN):
-        if not session_token.startswith(SESSION_TOKEN_PREFIX):
-            raise S3Error(400, "InvalidToken", "The session token does not name a lock of Loggos: unset AWS_SESSION_TOKEN")
+    session_token = fields.get(signatures.SESSION_TOKEN, "")
+    if session_token.startswith(SESSION_TOKEN_PREFIX):
         if has_headers:
             raise S3Error(400, "InvalidArgument", "Both the session token and a header name a lock: use one of them")
         token, _, lock = session_token.removeprefix(SESSION_TOKEN_PREFIX).partition(":")
+    elif session_token and is_verified:  # A made-up key may come with a made-up token.
+        raise S3Error(400, "InvalidToken", "The session token does not name a lock of Loggos: unset AWS_SESSION_TOKEN")
     elif not has_headers:
         return "", 0
     if not (lock and lock.isascii() and token and _TOKEN.fullmatch(token)):

@@ -93,6 +93,14 @@ class ChunkSignatures:
         self._previous = signature
 
 
+class NotSignedError(S3Error):
+    """The rejection of a request without any signature, which can be served only if it asks for something public."""
+
+    def __init__(self) -> None:
+        advice = "`loggos client-config boto3` prints the settings for S3, and docs/reference/public-reads.md opens a bucket"
+        super().__init__(403, "AccessDenied", f"The request is not signed, and what it asks for is not public: {advice}")
+
+
 def access_denied(reason: str, **details: str) -> S3Error:
     """Return S3's error for a request that is not allowed."""
     return S3Error(403, "AccessDenied", reason, **details)
@@ -116,7 +124,7 @@ def parse_request(method: str, target: str, headers: Mapping[str, str], now_s: f
     if is_v2_url or headers.get("authorization", "").startswith("AWS "):
         return _parse_v2(method, f"/{host_bucket}{path}" if host_bucket else path, query, parameters, headers, now_s)
     if not headers.get("authorization"):
-        raise access_denied("The request is not signed: `loggos client-config boto3` prints the settings for S3")
+        raise NotSignedError
     signature = _parse_v4_header(method, path, query, headers, now_s)
     return signature._replace(fields={**parameters, **headers}) if parameters else signature
 

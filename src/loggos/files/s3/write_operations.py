@@ -11,6 +11,7 @@ from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.objects.keys import object_path
 from loggos.files.s3 import (
+    acls,
     documents,
     http_headers,
     unsupported,
@@ -25,12 +26,13 @@ from loggos.files.s3.call import (
 )
 from loggos.files.s3.documents import document, element
 from loggos.files.s3.errors import S3Error, translate
+from loggos.files.s3.public_operations import acl_to_store
 from loggos.security.grants import Operation
 
 
 async def _store(call: S3Call) -> str:
     call.body.compute("MD5")
-    headers = http_headers.to_store(call.headers)
+    headers = http_headers.to_store(call.headers) + await acl_to_store(call, "PutObject")
     condition = http_headers.write_condition(call.headers)
     return await call.store.put(call.who.by, call.bucket, call.key, call.body, call.body.digests, headers, condition)
 
@@ -100,7 +102,7 @@ async def delete_objects(call: S3Call) -> HttpResponse:
 
 
 ROUTES: Routes = {
-    "PUT /bucket/key": Route("PutObject", put_object, WRITES, http_headers.WRITE_CONDITIONS),
+    "PUT /bucket/key": Route("PutObject", put_object, WRITES, (*http_headers.WRITE_CONDITIONS, *acls.HEADERS)),
     "POST /bucket": Route("PostObject", post_object, WRITES),
     "DELETE /bucket/key": Route("DeleteObject", delete_object, (Operation.DELETE,), ("if-match",)),
     "POST /bucket?delete": Route("DeleteObjects", delete_objects),

@@ -134,7 +134,8 @@ class AddGrant(Action, frozen=True):
         str,
         Input(
             "Operations",
-            "such as `read, write`; for the fleet `view, logs, deploy, submit, exec, superuser`. Empty for all but the last two",
+            "such as `read, write`; for the fleet `view, logs, deploy, submit, exec, superuser`; for files `publish`. "
+            "Empty for all but the last three",
         ),
     ] = ""
     exact: Annotated[bool, Input("Match only this name")] = False

@@ -1,0 +1,41 @@
+"""Decides what a web page on another site may request without a secret.
+
+Without security no signature is checked, so any page could write a presigned URL of its own. The decision therefore rests on the
+headers that a browser sets and a page cannot: Origin, Referer and Sec-Fetch-*. A page can withhold its Referer, but not forge it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from loggos.files.s3 import cors
+from loggos.files.s3.call import S3Call
+from loggos.files.s3.copy_operations import SOURCE
+
+ADVICE: Final = "open the page under the same host name as S3, allow its site in the bucket's CORS rules, or secure the cluster"
+_SITE: Final = re.compile(r"https?://[^/?#]*")
+_LOCAL: Final = re.compile(r"(?:https?://)?(?:(?:[a-z0-9-]+\.)*localhost|127(?:\.[0-9]{1,3}){3}|\[::1\])(?::[0-9]+)?")
+
+
+def _is_from_developer(headers: Mapping[str, str], site: str) -> bool:
+    """Return whether the page is on the browser's own machine, or a person has opened a link, which no page can read."""
+    if site:
+        return _LOCAL.fullmatch(site) is not None
+    if headers.get("sec-fetch-site") == "same-site" and _LOCAL.fullmatch(headers.get("host", "")):
+        return True  # Django withholds the Referer by default.
+    return (headers.get("sec-fetch-dest"), headers.get("sec-fetch-user")) == ("document", "?1")
+
+
+async def is_admitted(call: S3Call) -> bool:
+    """Return whether a request from another site's page may proceed. It never reaches more than one object."""
+    if not call.key or SOURCE in call.headers or "acl" in call.parameters:
+        return False
+    headers = call.request.headers
+    referring = _SITE.match(headers.get("referer", ""))
+    site = headers.get("origin", referring[0] if referring else "")
+    if call.request.method in ("GET", "HEAD") and _is_from_developer(headers, site):
+        return True
+    await call.store.files.read_barrier()
+    return bool(cors.allowing_headers(call.store.cors(call.bucket), call.request.method, {"origin": site}))

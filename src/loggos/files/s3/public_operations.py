@@ -1,0 +1,228 @@
+"""The S3 operations that make something public or private, and say which it is: policies, ACLs and object ownership."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.files.http import HttpResponse
+from loggos.files.namespace import object_metadata as stored
+from loggos.files.objects import public, settings
+from loggos.files.objects.keys import bucket_path, object_path
+from loggos.files.objects.public import ACLS_DISABLED, PUBLIC_READ, Rules
+from loggos.files.s3 import acls, documents, policies
+from loggos.files.s3.call import NO_CONTENT, Route, Routes, S3Call
+from loggos.files.s3.documents import document, element
+from loggos.files.s3.errors import S3Error
+from loggos.security.grants import Operation
+
+OWNERSHIP_HEADER: Final = "x-amz-object-ownership"
+_OWNERSHIPS: Final = {name.lower(): name for name in (ACLS_DISABLED.decode(), "BucketOwnerPreferred", "ObjectWriter")}
+_BLOCKS: Final = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+_TO_PUBLISH: Final = (Operation.PUBLISH, Operation.READ)  # Without READ, a user could publish a file in order to read it.
+
+
+async def _setting(call: S3Call, name: str) -> bytes:
+    return await settings.bucket_setting(call.store, call.who.by, call.bucket, name)
+
+
+async def _set(call: S3Call, name: str, value: bytes) -> None:
+    await settings.set_bucket_setting(call.store, call.who.by, call.bucket, name, value)
+
+
+async def _rules(call: S3Call) -> dict[str, Rules]:
+    return public.rules_of(call.bucket, await call.store.bucket(call.who.by, call.bucket))
+
+
+async def _require_publishing(call: S3Call, action: str, patterns: tuple[str, ...]) -> None:
+    """Raise S3Error unless the user may change the bucket's rules, and publish all in the directories of these patterns."""
+    await call.who.require(action, bucket_path(call.bucket), Operation.PUBLISH)
+    for directory in dict.fromkeys([pattern.rpartition("/")[0] for pattern in patterns]):
+        path = object_path(call.bucket, f"{directory}/") if directory else bucket_path(call.bucket)
+        await call.who.require_tree(action, path, *_TO_PUBLISH)
+
+
+async def _replace_rules(call: S3Call, action: str, name: str, rules: Rules | None) -> None:
+    encoded = stored.encode(rules) if rules else b""
+    if await _setting(call, name) != encoded:
+        await _require_publishing(call, action, rules.reads + rules.lists if rules else ())
+        await _set(call, name, encoded)
+
+
+# --- policies -------------------------------------------------------------------------------------------------------------------
+
+
+async def put_policy(call: S3Call) -> HttpResponse:
+    """PutBucketPolicy: replace the policy."""
+    chunks, size = await call.body.take(policies.BYTES_MAX + 1)
+    if size > policies.BYTES_MAX:
+        raise policies.malformed(f"shorten it to {policies.BYTES_MAX} bytes")
+    await _replace_rules(call, "PutBucketPolicy", stored.POLICY, policies.parse(call.bucket, b"".join(chunks)))
+    return NO_CONTENT
+
+
+async def get_policy(call: S3Call) -> HttpResponse:
+    """GetBucketPolicy: return the policy as it was sent."""
+    if (rules := (await _rules(call)).get(stored.POLICY)) is None:
+        raise S3Error(404, "NoSuchBucketPolicy", f"The bucket {call.bucket} has no policy")
+    return HttpResponse(200, [rules.document.encode()], "application/json")
+
+
+async def delete_policy(call: S3Call) -> HttpResponse:
+    """DeleteBucketPolicy: remove the policy."""
+    await _replace_rules(call, "DeleteBucketPolicy", stored.POLICY, None)
+    return NO_CONTENT
+
+
+async def get_policy_status(call: S3Call) -> HttpResponse:
+    """GetBucketPolicyStatus: say whether anything in the bucket may be public, from any source."""
+    return document("PolicyStatus", IsPublic=any(each.reads or each.lists for each in (await _rules(call)).values()))
+
+
+# --- ACLs -----------------------------------------------------------------------------------------------------------------------
+
+
+def _check_acls_enabled(ownership: bytes) -> None:
+    if ownership == ACLS_DISABLED:
+        reason = "The bucket's object ownership is BucketOwnerEnforced, which disables ACLs: use a bucket policy"
+        raise S3Error(400, "AccessControlListNotSupported", reason)
+
+
+async def _admit_public_object(call: S3Call, action: str) -> bool:
+    """Prepare the bucket for an object with the ACL `public-read`. Returns False if that ACL is to be left out.
+
+    django-storages sends the ACL with every upload. Where the key is public anyway, that asks for nothing and needs no right.
+    """
+    directory = await call.store.bucket(call.who.by, call.bucket)
+    _check_acls_enabled(stored.xattr(directory, stored.OWNERSHIP))
+    rules = public.rules_of(call.bucket, directory)
+    path = object_path(call.bucket, call.key)
+    grants = call.who.grants
+    if grants is not None and not grants.allows(Operation.PUBLISH, path) and public.may_read(rules, call.key):
+        return False
+    await call.who.require(action, path, *_TO_PUBLISH)
+    if stored.OBJECT_ACLS not in rules:  # This lets `loggos grants` name the bucket without reading every object.
+        await _set(call, stored.OBJECT_ACLS, stored.encode(Rules(call.bucket, reads=("*",))))
+    return True
+
+
+async def acl_to_store(call: S3Call, action: str) -> stored.Headers:
+    """Return the header that makes the object of an upload or a copy public, if the request asks for that and may."""
+    is_public = acls.is_public_in_headers(call.headers) and await _admit_public_object(call, action)
+    return ((stored.ACL_HEADER, PUBLIC_READ),) if is_public else ()
+
+
+async def get_object_acl(call: S3Call) -> HttpResponse:
+    """GetObjectAcl: return the owner, and whether the object's own ACL lets anyone read it."""
+    has_acls = stored.OBJECT_ACLS in await _rules(call)
+    info = await call.store.stat(call.who.by, call.bucket, call.key)
+    return acls.describe(info.owner, has_acls and (stored.ACL_HEADER, PUBLIC_READ) in info.stored_headers)
+
+
+async def put_object_acl(call: S3Call) -> HttpResponse:
+    """PutObjectAcl: make an object public or private."""
+    info = await call.store.stat(call.who.by, call.bucket, call.key)
+    if await acls.is_public_in_request(call, info.owner):
+        value = PUBLIC_READ
+        is_needed = await _admit_public_object(call, "PutObjectAcl")
+    else:
+        value = ""
+        is_needed = settings.are_available(call.store)
+    if is_needed:
+        await settings.set_object_header(call.store, call.who.by, call.bucket, call.key, stored.ACL_HEADER, value)
+    return HttpResponse()
+
+
+async def get_bucket_acl(call: S3Call) -> HttpResponse:
+    """GetBucketAcl: return the owner, and whether the ACL lets anyone list the bucket."""
+    directory = await call.store.bucket(call.who.by, call.bucket)
+    return acls.describe(directory.owner, stored.BUCKET_ACL in public.rules_of(call.bucket, directory))
+
+
+async def put_bucket_acl(call: S3Call) -> HttpResponse:
+    """PutBucketAcl. As in S3, `public-read` on a bucket lets anyone list it, and opens no object."""
+    directory = await call.store.bucket(call.who.by, call.bucket)
+    if is_public := await acls.is_public_in_request(call, directory.owner):
+        _check_acls_enabled(stored.xattr(directory, stored.OWNERSHIP))
+    await _replace_rules(call, "PutBucketAcl", stored.BUCKET_ACL, Rules(call.bucket, lists=("*",)) if is_public else None)
+    return HttpResponse()
+
+
+# --- switches -------------------------------------------------------------------------------------------------------------------
+
+
+def _parse_ownership(text: str) -> bytes:
+    if (name := _OWNERSHIPS.get(text.strip().lower())) is None:
+        raise S3Error(400, "InvalidArgument", f"The object ownership is invalid: send one of {', '.join(_OWNERSHIPS.values())}")
+    return name.encode()
+
+
+async def settings_at_creation(call: S3Call) -> dict[str, bytes]:
+    """Return the settings that the headers of CreateBucket ask for. Raises S3Error unless the user may make them."""
+    wanted = {}
+    if OWNERSHIP_HEADER in call.headers and settings.are_available(call.store):  # Before that, there are no ACLs to disable.
+        wanted[stored.OWNERSHIP] = _parse_ownership(call.headers[OWNERSHIP_HEADER])
+    if acls.is_public_in_headers(call.headers):
+        _check_acls_enabled(wanted.get(stored.OWNERSHIP, b""))
+        await _require_publishing(call, "CreateBucket", ("*",))
+        await settings.require_level(call.store)
+        wanted[stored.BUCKET_ACL] = stored.encode(Rules(call.bucket, lists=("*",)))
+    return wanted
+
+
+async def _replace_ownership(call: S3Call, action: str, ownership: bytes) -> None:
+    if (old := await _setting(call, stored.OWNERSHIP)) != ownership:
+        if old == ACLS_DISABLED:  # The stored ACLs take effect again.
+            await _require_publishing(call, action, ("*",))
+        await _set(call, stored.OWNERSHIP, ownership)
+
+
+async def put_ownership(call: S3Call) -> HttpResponse:
+    """PutBucketOwnershipControls: disable or enable all ACLs in the bucket. No file gets another owner."""
+    root = await documents.read(call.body, "OwnershipControls", ("Rule",), ("ObjectOwnership",))
+    await _replace_ownership(call, "PutBucketOwnershipControls", _parse_ownership(root.findtext("Rule/ObjectOwnership", "")))
+    return HttpResponse()
+
+
+async def get_ownership(call: S3Call) -> HttpResponse:
+    """GetBucketOwnershipControls: return the setting."""
+    if not (ownership := await _setting(call, stored.OWNERSHIP)):
+        raise S3Error(404, "OwnershipControlsNotFoundError", f"The bucket {call.bucket} has no ownership controls")
+    return document("OwnershipControls", element("Rule", ObjectOwnership=ownership.decode()))
+
+
+async def delete_ownership(call: S3Call) -> HttpResponse:
+    """DeleteBucketOwnershipControls: remove the setting, which enables ACLs."""
+    await _replace_ownership(call, "DeleteBucketOwnershipControls", b"")
+    return NO_CONTENT
+
+
+async def public_access_block(call: S3Call) -> HttpResponse:
+    """Get, Put and DeletePublicAccessBlock. No bucket has a block, and programs lift it before they put a policy."""
+    await call.store.bucket(call.who.by, call.bucket)
+    if call.request.method == "GET":
+        raise S3Error(404, "NoSuchPublicAccessBlockConfiguration", f"The bucket {call.bucket} has no public access block")
+    if call.request.method == "DELETE":
+        return NO_CONTENT
+    root = await documents.read(call.body, "PublicAccessBlockConfiguration", _BLOCKS)
+    if any((each.text or "").strip().lower() != "false" for each in root):
+        advice = "leave it out. A bucket is private unless a user with the right PUBLISH opens it"
+        raise S3Error(501, "NotImplemented", f"Loggos cannot enforce a public access block: {advice}")
+    return HttpResponse()
+
+
+ROUTES: Routes = {
+    "PUT /bucket?policy": Route("PutBucketPolicy", put_policy),
+    "GET /bucket?policy": Route("GetBucketPolicy", get_policy),
+    "DELETE /bucket?policy": Route("DeleteBucketPolicy", delete_policy),
+    "GET /bucket?policyStatus": Route("GetBucketPolicyStatus", get_policy_status),
+    "PUT /bucket?acl": Route("PutBucketAcl", put_bucket_acl, (), acls.HEADERS),
+    "GET /bucket?acl": Route("GetBucketAcl", get_bucket_acl),
+    "PUT /bucket/key?acl": Route("PutObjectAcl", put_object_acl, (Operation.WRITE,), acls.HEADERS),
+    "GET /bucket/key?acl": Route("GetObjectAcl", get_object_acl, (Operation.READ,)),
+    "PUT /bucket?ownershipControls": Route("PutBucketOwnershipControls", put_ownership, (Operation.ALTER,)),
+    "GET /bucket?ownershipControls": Route("GetBucketOwnershipControls", get_ownership),
+    "DELETE /bucket?ownershipControls": Route("DeleteBucketOwnershipControls", delete_ownership, (Operation.ALTER,)),
+    "PUT /bucket?publicAccessBlock": Route("PutPublicAccessBlock", public_access_block),
+    "GET /bucket?publicAccessBlock": Route("GetPublicAccessBlock", public_access_block),
+    "DELETE /bucket?publicAccessBlock": Route("DeletePublicAccessBlock", public_access_block),
+}
