@@ -29,7 +29,7 @@ PAGES = """
     /topics/download?name=a&partition=0&offset=0&part /groups /groups/show?name=a&members /tables /tables/show?name=a&view
     /files?path=/&after&view /files?path=/a&view=details&first /files/download?path=/a /storage /storage/files
     /jobs /jobs/show?id=a&attempts /znodes?path=/a&format /locks /locks/show?path=/a /sessions /sessions/show?id={session}
-    /members /members/show?id=1 /users /users/show?name=a /users/roles /users/grants /backups /alerts
+    /members /members/show?id=1 /users /users/show?name=a /users/roles /users/grants /users/public /backups /alerts
 """
 FIELDS = {"name": "a", "id": "a", "job": "a", "topic": "a", "path": "/a", "setting": "retention.ms", "node": "9"}
 

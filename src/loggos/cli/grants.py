@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from http import HTTPStatus
 from typing import Annotated, Any
 
 import msgspec
@@ -13,7 +14,16 @@ from loggos.cli.connection import AdminOptions
 from loggos.cli.exit_codes import CommandError, Situation, warn
 from loggos.cli.framework import JsonOption, cluster_rules
 from loggos.cli.tables import show
-from loggos.client.grants import RESOURCES, grant_warnings, grants_still_allow, grants_to_revoke, make_grants, unknown_user
+from loggos.client.admin_api import AdminError
+from loggos.client.grants import (
+    RESOURCES,
+    grant_warnings,
+    grants_still_allow,
+    grants_to_revoke,
+    make_grants,
+    public_source,
+    unknown_user,
+)
 from loggos.security.grants import WILDCARD, Grant
 
 Subject = Annotated[str, Argument(metavar="WHO", help="A user, role:ROLE, or * for every user")]
@@ -31,6 +41,7 @@ Operations = Annotated[
     ),
 ]
 Exact = Annotated[bool, Option("--exact", help="Match only this name, not those that begin with it")]
+OnlyPublic = Annotated[bool, Option("--public", help="List only what is public. This also works without security")]
 Deny = Annotated[bool, Option("--deny", help="A grant that forbids the operations, whatever others allow")]
 
 
@@ -100,16 +111,30 @@ def revoke(
 
 
 @cluster_rules("prefers_profile")
-def list_grants(admin: AdminOptions, as_json: JsonOption = False) -> None:
-    """List the grants of all users and roles.
+def list_grants(admin: AdminOptions, only_public: OnlyPublic = False, as_json: JsonOption = False) -> None:
+    """List the grants of all users and roles, and what anyone can read through S3.
 
     Example: loggos grants
     """
-    grants = msgspec.convert(admin.secured_client().call("grants/list"), list[Grant])
+    api = admin.client() if only_public else admin.secured_client()
+    grants = [] if only_public else msgspec.convert(api.call("grants/list"), list[Grant])
+    try:
+        public = api.call("grants/public")
+    except AdminError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        public = []  # Nothing can be made public while a node runs an earlier release.
     if as_json:
-        print(json.dumps({"grants": [_describe(each) for each in grants]}))
-    else:
+        print(json.dumps(({} if only_public else {"grants": [_describe(each) for each in grants]}) | {"public": public}))
+        return
+    if not only_public:
         _show("grants", grants)
+    if public:
+        print(end="" if only_public else "\n")
+        rows = [(each["bucket"], each["pattern"], each["access"], public_source(each)) for each in public]
+        show("public through S3", ("bucket", "keys", "anyone may", "source"), rows)
+    elif only_public:
+        print("Nothing is public.")
 
 
 def _describe(grant: Grant) -> dict[str, Any]:

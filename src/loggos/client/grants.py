@@ -178,3 +178,10 @@ def grant_warnings(who: str, subject: str, users: Sequence[Mapping[str, Any]]) -
     if ADMIN_ROLE in roles:
         warnings.append(f"this grant has no effect on {who}, because the role {ADMIN_ROLE} may do everything")
     return warnings
+
+
+def public_source(row: Mapping[str, Any]) -> str:
+    """Return in words what has made a row of the route `grants/public` public."""
+    if row["source"] == "object ACLs":
+        return "only objects with the ACL public-read"
+    return f"{row['source']} of {', '.join(row['workloads'])}" if row["workloads"] else str(row["source"])

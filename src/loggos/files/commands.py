@@ -44,6 +44,13 @@ class SweepDeleted(Command, frozen=True, tag=2):
     """A log command that frees a bounded number of the files under deleted directories. A large delete takes many of these."""
 
 
+class SetPublicPrefixes(Command, frozen=True, tag=3):
+    """A log command with the prefixes of a bucket that the fleet makes public, or b"" for none. It needs feature level 7."""
+
+    bucket: str
+    value: bytes
+
+
 # --- changes that users request -------------------------------------------------------------------------------------------------
 
 # A caller in this group has passed the check of its grants, or uses S3 without security. No role can have this name. Users exist
@@ -358,6 +365,35 @@ class RestoreObjectMetadata(UserChange, frozen=True, tag=79):
 
 
 # --- changes that data processes originate --------------------------------------------------------------------------------------
+
+
+class Expire(Command, frozen=True):
+    """The base class of the log commands that apply lifecycle rules. Most nodes' clocks have reached `agreed_ms`."""
+
+    bucket: str
+    key: str
+    path: str
+    agreed_ms: int
+
+
+class ExpireObject(Expire, frozen=True, tag=80):
+    """A log command that deletes an object if it has expired and is unchanged. It needs feature level 7."""
+
+    fingerprint: str
+
+
+class ExpireUpload(Expire, frozen=True, tag=81):
+    """A log command that aborts a multipart upload if it has expired. It needs feature level 7."""
+
+    upload: str
+
+
+class RecordExpiryScan(Command, frozen=True, tag=82):
+    """A log command that records the time of a scan for expired objects, and where it resumes. It needs feature level 7."""
+
+    agreed_ms: int
+    bucket: str = ""
+    after: str = ""
 
 
 class JoinStore(Command, frozen=True, tag=40):

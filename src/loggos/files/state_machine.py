@@ -36,17 +36,27 @@ from loggos.base.state_machine import Command, CommandRejectedError, TableStateM
 from loggos.base.table import Record, Table
 from loggos.base.task_identity import task_ended_reason
 from loggos.files.blocks.manager import BlockManager
-from loggos.files.commands import ChangeBatch, ChangeHandlers, ChangeOrigin, JoinStore, SweepDeleted, UserChange
+from loggos.files.commands import (
+    ChangeBatch,
+    ChangeHandlers,
+    ChangeOrigin,
+    JoinStore,
+    SetPublicPrefixes,
+    SweepDeleted,
+    UserChange,
+)
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.ids import ROOT, IdAllocator
 from loggos.files.namespace.attributes import AttributeOps
 from loggos.files.namespace.directory_ops import DirectoryOps
+from loggos.files.namespace.expiry_ops import ExpiryOps
 from loggos.files.namespace.file_ops import FileOps, batching_key
 from loggos.files.namespace.inodes import SUPERGROUP, Directory
 from loggos.files.namespace.leases import LeaseManager
 from loggos.files.namespace.multipart_ops import MultipartOps
 from loggos.files.namespace.object_ops import ObjectOps
 from loggos.files.namespace.object_settings import SettingOps
+from loggos.files.namespace.public_prefixes import PublicPrefixes
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree
 
@@ -106,6 +116,7 @@ class FilesStateMachine(TableStateMachine):
     CONTENTS: ClassVar[type[FileOps]] = FileOps
     OBJECTS: ClassVar[type[ObjectOps]] = ObjectOps
     MULTIPART: ClassVar[type[MultipartOps]] = MultipartOps
+    EXPIRY: ClassVar[type[ExpiryOps]] = ExpiryOps
 
     def __init__(self) -> None:
         self.receipts: Table[int, BatchReceipt] = Table(BatchReceipt, lambda receipt: receipt.node)
@@ -119,6 +130,9 @@ class FilesStateMachine(TableStateMachine):
         self.contents = self.CONTENTS(ids, blocks, tree, leases, names)
         self.objects = self.OBJECTS(blocks, tree, leases, snapshots, names, self.contents)
         self.multipart = self.MULTIPART(ids, tree, self.objects)
+        self.expiry = self.EXPIRY(tree, leases, self.objects, self.multipart)
+        self.public = public = PublicPrefixes(tree)
+        names.rename_listeners.append(public.renamed)
         self._change_handlers: ChangeHandlers = {JoinStore: self._join}
         for handlers in (
             blocks.handlers,
@@ -128,6 +142,7 @@ class FilesStateMachine(TableStateMachine):
             self.contents.handlers,
             self.objects.handlers,
             self.multipart.handlers,
+            self.expiry.handlers,
             SettingOps(tree, self.objects).handlers,
             AttributeOps(tree).handlers,
         ):
@@ -136,7 +151,7 @@ class FilesStateMachine(TableStateMachine):
         self._decode_change = msgspec.msgpack.Decoder(any_change).decode
         namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
         tables = self.receipts, self.bound_locks, ids.table, blocks.stores, blocks.all, *namespace_tables
-        super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep})
+        super().__init__(tables, {ChangeBatch: self._apply_batch, SweepDeleted: self._sweep, SetPublicPrefixes: public.apply})
 
     def _apply_batch(self, batch: ChangeBatch, index: Index, stamps: Stamps) -> int:
         """Apply a node's batch of file system changes, and store each result for that node to read.
@@ -146,7 +161,8 @@ class FilesStateMachine(TableStateMachine):
         if not self.is_applicable(batch):
             raise CommandRejectedError("this batch was applied before, or its sender is fenced")
         changes = [self._decode_change(change) for change in batch.changes]
-        origin = ChangeOrigin(batch.node, batch.epoch, stamps.wall_ms)
+        scan = self.expiry.last_scan()  # Under a leader whose clock is behind, objects would be old as soon as they are written.
+        origin = ChangeOrigin(batch.node, batch.epoch, max(stamps.wall_ms, scan.agreed_ms) if scan else stamps.wall_ms)
         results: tuple[ChangeResult, ...] = ()
         for group_key, grouped in groupby(changes, batching_key):
             group = list(grouped)

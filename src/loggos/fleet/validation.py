@@ -20,7 +20,7 @@ from loggos.fleet.bounds import (
     NAME_CHARS_MAX,
     SPEC_BYTES_MAX,
 )
-from loggos.fleet.buckets import bucket_problem, bucket_url_problem
+from loggos.fleet.buckets import bucket_problem, bucket_url_problem, public_problem
 from loggos.fleet.constraints import constraint_problem
 from loggos.fleet.objectives.goal import objective_problem
 from loggos.fleet.route_options import option_problems
@@ -89,7 +89,9 @@ def _text_problems(spec: WorkloadSpec) -> Iterator[str]:
         yield "its code or image is not named by a SHA-256 digest"
     yield from filter(None, map(constraint_problem, spec.constraints))
     yield from _port_problems(spec)
-    if (spec.bucket or spec.bucket_url) and (problem := bucket_problem(spec.bucket)):
+    if problem := public_problem(spec.bucket_public):
+        yield problem
+    if (spec.bucket or spec.bucket_url or spec.bucket_public) and (problem := bucket_problem(spec.bucket)):
         yield problem
     if spec.bucket_url and (problem := bucket_url_problem(spec.bucket_url)):
         yield problem

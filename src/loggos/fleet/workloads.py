@@ -277,6 +277,7 @@ class WorkloadSpec(Record, frozen=True):
     is_sticky: bool = False  # a cookie keeps each visitor on one replica
     rate: Rate | None = None
     redirected: tuple[str, ...] = ()  # the hosts that the proxy redirects to that of its route
+    bucket_public: tuple[str, ...] = ()  # the key prefixes of its bucket that anyone may read; "" is all of it
 
     def has_volume(self, name: str) -> bool:
         """Return whether its replicas have a volume of this name."""

@@ -74,6 +74,7 @@ PAGES: Final[dict[str, Page]] = {
     "/users/show": users.show_user,
     "/users/roles": users.list_roles,
     "/users/grants": users.list_grants,
+    "/users/public": users.list_public,
     "/backups": backups.list_backups,
     "/alerts": alerts.list_alerts,
 }

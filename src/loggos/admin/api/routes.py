@@ -13,6 +13,7 @@ from loggos.admin.api import (
     joining,
     members,
     problems,
+    public,
     security,
     settings,
     users,
@@ -31,5 +32,6 @@ ROUTES: Final[dict[str, Route[Right, AdminCall]]] = {
     **erasure.ROUTES,
     **settings.ROUTES,
     **access_keys.ROUTES,
+    **public.ROUTES,
     **users.ROUTES,
 }

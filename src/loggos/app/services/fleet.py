@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from loggos.app.services.base import ChildService
+from loggos.files.state_machine import FILES, FilesStateMachine
 from loggos.fleet.commands import AGENT, FLEET
 from loggos.fleet.config import API, FleetConfig, fleet_section
 from loggos.fleet.controller.plan import FleetPlanner
@@ -17,6 +18,7 @@ from loggos.node.config import Ports
 from loggos.node.controller import Controller
 from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
+from loggos.operations.workloads.public_buckets import PublicBuckets
 
 if TYPE_CHECKING:
     from loggos.app.agent_process import AgentProcess
@@ -34,11 +36,15 @@ class FleetNodeService(ChildService):
     PROCESS = AGENT
 
     def attach(self, replica: Replica) -> None:
-        """Start the leader's controller, which creates and ends tasks."""
+        """Start the leader's controllers, which create and end tasks, and make buckets public and private."""
         self._replica = replica
         self._is_local = self.NAME in self.context.config.services and bool(fleet_section(self.context.config).owner_pid)
         self._began_s = self.context.env.clock.monotonic()
-        self._controller = self.create_controller(replica, cast(FleetStateMachine, self.machine))
+        machine = cast(FleetStateMachine, self.machine)
+        self._controllers = [self.create_controller(replica, machine)]
+        if isinstance(files := replica.registry.machines.get(FILES), FilesStateMachine):
+            buckets = PublicBuckets(machine, files.public)
+            self._controllers.append(Controller(self.context.env, replica, FILES, buckets.tables, buckets.plan))
 
     def create_controller(self, replica: Replica, machine: FleetStateMachine) -> Controller:
         """Return the fleet's controller. Tests override this to plant bugs."""
@@ -73,8 +79,9 @@ class FleetNodeService(ChildService):
         return {"fleet": status}
 
     async def stop(self) -> None:
-        """Stop the controller."""
-        self._controller.stop()
+        """Stop the controllers."""
+        for controller in self._controllers:
+            controller.stop()
 
     @classmethod
     def local_section(cls, first_port: int) -> FleetConfig:

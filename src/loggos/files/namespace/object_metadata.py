@@ -24,7 +24,24 @@ POLICY: Final = "system.s3.policy"
 BUCKET_ACL: Final = "system.s3.acl"
 OBJECT_ACLS: Final = "system.s3.object-acls"
 OWNERSHIP: Final = "system.s3.ownership"
-RESTORABLE: Final = (METADATA, IMPLICIT, CORS, CREATED, POLICY, BUCKET_ACL, OBJECT_ACLS, OWNERSHIP)
+BUCKET_TAGS: Final = "system.s3.tags"
+LIFECYCLE: Final = "system.s3.lifecycle"  # on a bucket
+RESTORED: Final = "system.s3.restored"  # on an object: when it came back from a backup, which restarts its age
+EXPIRY_SCAN: Final = "system.s3.scan"  # on the root of the uploads
+PUBLISHED: Final = "system.s3.published"  # on the root: the names of the buckets with PUBLIC
+RESTORABLE: Final = (
+    METADATA,
+    IMPLICIT,
+    CORS,
+    CREATED,
+    BUCKET_TAGS,
+    LIFECYCLE,
+    RESTORED,
+    POLICY,
+    BUCKET_ACL,
+    OBJECT_ACLS,
+    OWNERSHIP,
+)
 ACL_HEADER: Final = "x-amz-acl"  # This and the next are stored among an object's headers, but no download repeats them.
 TAGS_HEADER: Final = "x-amz-tagging"
 EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
@@ -85,7 +102,7 @@ def metadata_of(node: Inode) -> ObjectMetadata:
 def decode_restored(body: bytes) -> Xattrs:
     """Decode the extended attributes that a restore sends. Raises ValueError if they are not ones that S3 stores."""
     xattrs = msgspec.msgpack.decode(body, type=dict[str, bytes])
-    if not xattrs.keys() <= set(RESTORABLE) or not xattrs.get(CREATED, b"0").isdigit():
+    if not xattrs.keys() <= set(RESTORABLE) or not all(xattrs.get(name, b"0").isdigit() for name in (CREATED, RESTORED)):
         raise ValueError("an attribute is unknown or invalid")
     if METADATA in xattrs and (parts := _decode(xattrs[METADATA]).parts):  # The state machine relies on decoding this.
         msgspec.msgpack.decode(parts, type=list[Part])

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from loggos.fleet.api.calls import FleetRight, allows, require, require_submit
 from loggos.fleet.api.views import Refusal
 from loggos.fleet.applications import prefix_of, scope_of
-from loggos.fleet.buckets import is_preview_bucket
+from loggos.fleet.buckets import is_preview_bucket, preview_bucket
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.release_rules import left_out
 from loggos.fleet.removal.losses import losses
@@ -29,6 +29,7 @@ from loggos.security.task_logins import WORKLOAD_SUFFIX
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
+_READ_AND_CHANGE: Final = (Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE)
 # The key of a fleet file, the field of Resources and of NodeOffer, and how an amount is written.
 _RESOURCES: Final[tuple[tuple[str, str, Callable[[int], str]], ...]] = (
     ("cpu", "cpu_milli", lambda milli: f"{milli / 1000:g} cores"),
@@ -60,6 +61,20 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
         )
     if spec.bucket:
         require_bucket(access, call, spec.name, spec.application, spec.bucket)
+    if spec.bucket_public:
+        _require_publishing(access, call, spec)
+
+
+def _require_publishing(access: AccessControl, call: Call, spec: WorkloadSpec) -> None:
+    """No grant can name a preview's bucket in advance, so the right on the bucket that it is named after counts too."""
+    principal = call.principal
+    granted = [each.name[1:] for each in principal.grants if each.resource is ResourceType.FILE]
+    is_preview = is_preview_bucket(spec.application, spec.bucket)
+    originals = [each for each in granted if is_preview and preview_bucket(spec.application, each) == spec.bucket]
+    if not any(_may_use_tree(principal, f"/{each}", (Operation.PUBLISH,)) for each in (spec.bucket, *originals)):
+        access.record_denial(principal, "submit public bucket", spec.bucket, call.client)
+        advice = ask_for_grant(principal.name, "files", f"/{next(iter(originals), spec.bucket)}", "publish")
+        raise ApiError(f"{spec.name} has bucket_public, and user {principal.name} may not publish {spec.bucket}: {advice}", 403)
 
 
 def require_bucket(access: AccessControl, call: Call, name: str, application: str, bucket: str) -> None:
@@ -80,10 +95,9 @@ def require_right_to_lose(context: Agent, call: Call, specs: Iterable[WorkloadSp
             require_submit(context, call, spec.name, loss)
 
 
-def _may_use_tree(principal: Principal, path: str) -> bool:
-    """Return whether a user may read and change everything in a directory. Rights differ only at the paths of grants."""
+def _may_use_tree(principal: Principal, path: str, operations: Sequence[Operation] = _READ_AND_CHANGE) -> bool:
+    """Return whether a user has these rights on everything in a directory. Rights differ only at the paths of grants."""
     inner = [each.name for each in principal.grants if each.resource is ResourceType.FILE and each.name.startswith(f"{path}/")]
-    operations = (Operation.READ, Operation.WRITE, Operation.CREATE, Operation.DELETE)
     return all(principal.allows(each, ResourceType.FILE, name) for each in operations for name in (path, f"{path}/", *inner))
 
 

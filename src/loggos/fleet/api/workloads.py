@@ -42,6 +42,7 @@ from loggos.fleet.applications import (
     scope_of,
 )
 from loggos.fleet.bounds import APPLY_SPECS_MAX
+from loggos.fleet.buckets import public_changes
 from loggos.fleet.choices.rows import Pages
 from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
 from loggos.fleet.fleet_file.levels import needed_level
@@ -242,7 +243,8 @@ class WorkloadApi:
             key = "" if error.workload in BUILT_IN and error.key == "secrets" else error.key  # other keys name its secrets
             return Submission(refusals=(Refusal(error.workload, key, error.reason),))
         submission = self._outlook(stored, command)
-        submission = msgspec.structs.replace(submission, warnings=(*submission.warnings, *variation.warnings(command)))
+        warnings = (*submission.warnings, *variation.warnings(command), *public_changes(machine, stored, submission.removed))
+        submission = msgspec.structs.replace(submission, warnings=warnings)
         submission = with_warnings(submission) if arguments.keeps is None else submission
         given = stored[: len(specs)]
         secrets = {secret.name for spec in given for secret in spec.secrets}  # with those that an application implies

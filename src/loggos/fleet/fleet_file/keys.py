@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from loggos.base.errors import InputError
 from loggos.fleet.bounds import COUNT_MAX, GPUS_MAX
-from loggos.fleet.buckets import bucket_problem, bucket_url_problem
+from loggos.fleet.buckets import bucket_problem, bucket_url_problem, public_patterns, public_problem
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_used_roles, read_uses
 from loggos.fleet.fleet_file.assets import assets_words, read_assets
@@ -31,7 +33,7 @@ from loggos.fleet.fleet_file.volumes import read_volumes, volume_words
 from loggos.fleet.managed.registry import WITH_TABLES, managed_of
 from loggos.fleet.objectives.goal import goal_of
 from loggos.fleet.route_options import redirect_target
-from loggos.fleet.spec_levels import CAPACITY_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
+from loggos.fleet.spec_levels import CAPACITY_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
 from loggos.fleet.trials import NO_TRIAL_MS
 from loggos.fleet.workloads import READY_TCP, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
@@ -67,11 +69,21 @@ def _parse_bucket_url(value: object) -> str:
     return url.removesuffix(":443" if url.startswith("https:") else ":80")
 
 
-def _read_bucket_url(section: Section, spec: WorkloadSpec) -> str:
-    url = section.get("bucket_url", _parse_bucket_url, "")
-    if spec.name and "bucket_url" in section.values and not spec.bucket:
-        raise section.error("bucket_url", 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
-    return spec.bucket and url
+def _parse_bucket_public(value: object) -> tuple[str, ...]:
+    if isinstance(value, bool):
+        return ("",) if value else ()
+    if not isinstance(value, list) or not all(prefix and isinstance(prefix, str) for prefix in value):
+        raise InputError('write true for the whole bucket, or a list of key prefixes such as ["media/"]')
+    if problem := public_problem(value):
+        raise InputError(problem)
+    return tuple(sorted(set(value)))
+
+
+def _read_of_bucket(key: str, parse: Callable[[object], object], section: Section, spec: WorkloadSpec) -> object:
+    value = section.get(key, parse, None)
+    if spec.name and value and key in section.values and not spec.bucket:
+        raise section.error(key, 'the workload has no bucket: add one, such as bucket = "shop-uploads"')
+    return value if spec.bucket else None
 
 
 def _read_surge(section: Section, _: WorkloadSpec) -> int:
@@ -199,8 +211,11 @@ SHARED_KEYS: Final = key_table(
     Key("bucket", "bucket", _parse_bucket, heir=Heir.SESSION,
         shown={"bucket": lambda spec: spec.bucket + (spec.bucket_url and f" at {spec.bucket_url}")},
         export="copy it to any S3 server, and give the pod AWS_ENDPOINT_URL, AWS_STORAGE_BUCKET_NAME and an access key"),
-    Key("bucket_url", "bucket_url", read=_read_bucket_url, heir=Heir.SESSION,
+    Key("bucket_url", "bucket_url", read=partial(_read_of_bucket, "bucket_url", _parse_bucket_url), heir=Heir.SESSION,
         export="set AWS_ENDPOINT_URL to an endpoint that browsers can reach"),
+    Key("bucket_public", "bucket_public", read=partial(_read_of_bucket, "bucket_public", _parse_bucket_public),
+        level=PUBLIC_BUCKETS_LEVEL, shown={"public": lambda spec: ", ".join(public_patterns(spec)) or None}, after="bucket",
+        export="allow s3:GetObject on these prefixes in the bucket's policy"),
     Key("uses", "uses", read=_read_uses, further_fields={"used_roles": CAPACITY_LEVEL}, shown={"uses": _uses_words},
         heir=Heir.SESSION),
 )

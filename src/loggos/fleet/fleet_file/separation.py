@@ -6,7 +6,6 @@ services of other applications, and databases outside the cluster. Redirected ho
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
@@ -15,8 +14,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.fleet.applications import scope_of
-from loggos.fleet.bounds import NAME_CHARS_MAX
-from loggos.fleet.buckets import bucket_problem, preview_bucket_prefix
+from loggos.fleet.buckets import bucket_problem, preview_bucket
 from loggos.fleet.fleet_file.overrides import SHARED_TABLES, Variant
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_route
@@ -46,7 +44,7 @@ def separated(
         own = [name for name in _hosts(specs) if name not in _hosts(base) and not name.startswith(ANY_HOST)]
         parent = variant.host or next(iter(own), "")
         hosts = _with_redirected(_derived_hosts(specs, host or (parent and f"{variant.label}.{parent}")), specs)
-        buckets = {spec.bucket: _preview_bucket(variant.application, spec.bucket) for spec in specs if spec.bucket}
+        buckets = {spec.bucket: preview_bucket(variant.application, spec.bucket) for spec in specs if spec.bucket}
         specs = [_renamed(spec, sections[spec.name], hosts, buckets, lambda *_: True) for spec in specs]
     for spec in (each for each in specs if each.name not in SHARED_TABLES):
         _check_addresses(spec, sections[spec.name], taken, variant)
@@ -95,12 +93,6 @@ def _overridden_hosts(base: Sequence[WorkloadSpec], specs: Sequence[WorkloadSpec
         if new and sections[spec.name].is_overridden("route"):
             hosts |= dict.fromkeys(_hosts([old]), new[0]) | dict(zip(_hosts([old]), new, strict=False))
     return {old: new for old, new in hosts.items() if not old.startswith(ANY_HOST)}
-
-
-def _preview_bucket(application: str, bucket: str) -> str:
-    """Return a name that only this preview has, because its buckets are deleted with it."""
-    prefix = preview_bucket_prefix(application)
-    return prefix + (bucket if len(prefix + bucket) <= NAME_CHARS_MAX else hashlib.sha256(bucket.encode()).hexdigest()[:8])
 
 
 def _variables_with(section: Section, name: str) -> Section:

@@ -9,6 +9,7 @@ node.py, go.py    the build and the command of a package.json and a go.mod
 command_lines.py  makes a known server's command listen where the fleet expects it; ports.py does so for other programs
 variables.py      which environment variables the code reads
 storage.py        PostgreSQL, Redis and SQLite; data_folders.py has the other local files
+uploads.py        the bucket of django-storages, and its public prefixes
 settings.py       the values and secrets for the other variables, and Django's settings
 compose.py        `draft_fleet_file`, which uses all of them
 """

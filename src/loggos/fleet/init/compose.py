@@ -17,7 +17,7 @@ from loggos.fleet.code.requirements import Requirements, application_source, dec
 from loggos.fleet.fleet_file.application import APPLICATION_CHARS_MAX
 from loggos.fleet.fleet_file.identity import folder_name
 from loggos.fleet.fleet_file.reader import FILE_NAME, parse_fleet_file
-from loggos.fleet.init import frameworks, go, heroku, layout, node, packages, settings, storage
+from loggos.fleet.init import frameworks, go, heroku, layout, node, packages, settings, storage, uploads
 from loggos.fleet.init.command_lines import adapted, bound_to_port
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
@@ -165,6 +165,7 @@ def _add_build(draft: Draft, root: Project, project: Project) -> dict[str, str]:
         _add_extras(draft, project)
         _warn_of_python(draft, project)
         _add_hook(draft, project, "bin/pre_compile")
+        uploads.add_bucket(draft, project)
         frameworks.add_static_files(draft, project)
         _add_hook(draft, project, "bin/post_compile")
     for script in [] if project.has("Procfile") or not commands else project.named(_START_SCRIPTS)[:1]:

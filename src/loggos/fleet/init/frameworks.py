@@ -281,12 +281,7 @@ def _has_unbuilt_sources(project: Project) -> bool:
 
 
 def add_static_files(draft: Draft, project: Project) -> None:
-    """Collect Django's static files in the build, as Heroku's buildpack does, and give django-storages a bucket."""
-    if project.mentions(r"storages\.backends\.s3"):
-        bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
-        draft.put("defaults", "bucket", bucket, "sets the AWS_* variables; remove it to keep another S3 server")
-        draft.provided |= {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"}
-        draft.guesses.append(f"django-storages uses the bucket {bucket}. For links that browsers can open, add bucket_url.")
+    """Collect Django's static files in the build, as Heroku's buildpack does."""
     if not manage_command(project) or draft.get("defaults.env", "DISABLE_COLLECTSTATIC"):
         return
     if path := project.mentions(r"""^STATIC_ROOT *= *["']/"""):

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.applications import prefix_of
-from loggos.fleet.buckets import bucket_problem, is_preview_bucket
+from loggos.fleet.buckets import CREATOR, bucket_problem, is_preview_bucket
 from loggos.fleet.managed.registry import DATABASES
 from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
 from loggos.fleet.removal.views import Item
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from loggos.client.files.webhdfs import WebHdfs
     from loggos.operations.workloads.code_store import StoredArchives
-
-CREATOR: Final = "trusted.loggos.application"
 
 
 def provide_bucket(store: StoredArchives, bucket: str, application: str, *, must_own: bool = False) -> None:

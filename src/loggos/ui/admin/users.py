@@ -10,11 +10,11 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
-from loggos.client.grants import RESOURCES, grants_to_revoke, make_grants
+from loggos.client.grants import RESOURCES, grants_to_revoke, make_grants, public_source
 from loggos.security.grants import WILDCARD, Grant, Operation, ResourceType, role_subject, user_subject
-from loggos.ui.admin.caller import SLOW_AGE_S, read_caller
+from loggos.ui.admin.caller import SLOW_AGE_S, read_caller, require_api
 from loggos.ui.area import View
-from loggos.ui.clients import Clients
+from loggos.ui.clients import Clients, from_admin
 from loggos.ui.failures import NotFoundError, NotServedError
 from loggos.ui.fleet.node_health import problems_of_kinds
 from loggos.ui.request import Paged, Request
@@ -78,6 +78,14 @@ def list_grants(request: Request) -> View:
     """List the grants of all users and roles."""
     _, grants = _read_directory(request)
     return _view(request, "grants", "Grants", grants=_grant_rows(request, grants))
+
+
+def list_public(request: Request) -> View:
+    """List what anyone can read through S3."""
+    if not require_api(request).may_administer:
+        raise PermissionError("what is public is shown only to users with the role `admin`")
+    rows = request.paged(request.read("Public access", from_admin("grants/public", list[dict[str, Any]])))
+    return _view(request, "public", "Public", public=rows, source=public_source, has_users=request.clients.profile is not None)
 
 
 def show_user(request: Request) -> View:

@@ -1,0 +1,31 @@
+"""The route that lists what anyone may read through S3."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from loggos.admin.api.calls import AdminCall, Right
+from loggos.files.context import paced
+from loggos.files.ids import ROOT
+from loggos.files.namespace.traversal import children
+from loggos.files.objects.public import exposures
+from loggos.files.state_machine import FilesStateMachine
+from loggos.fleet.buckets import public_patterns, publishers
+from loggos.fleet.state_machine import FleetStateMachine
+from loggos.node.api import Arguments, Route
+
+
+async def list_public(call: AdminCall, arguments: Arguments) -> list[dict[str, object]]:
+    """Return each public pattern of keys with its bucket, its source, and the workloads whose fleet file is that source."""
+    machines = [service.machine for service in call.node.services]
+    specs = [spec for each in machines if isinstance(each, FleetStateMachine) for spec in publishers(each)]
+    tree = next((each.tree for each in machines if isinstance(each, FilesStateMachine)), None)
+    rows: list[dict[str, object]] = []
+    async for bucket, node in paced(children(tree, tree.root) if tree and ROOT in tree.directories else ()):
+        for each in exposures(bucket, node):
+            names = {spec.name for spec in specs if f"{bucket}/{each.pattern}" in public_patterns(spec)}
+            rows.append({"bucket": bucket, **each._asdict(), "workloads": sorted(names) if each.source == "fleet file" else []})
+    return rows
+
+
+ROUTES: Final = {"grants/public": Route(Right.ADMIN, Arguments, list_public)}

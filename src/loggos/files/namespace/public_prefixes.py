@@ -1,0 +1,44 @@
+"""Stores what the fleet has made public. The root lists those buckets, so finding them needs no scan."""
+
+from __future__ import annotations
+
+from loggos.base.ids import Index, Stamps
+from loggos.files.commands import SetPublicPrefixes
+from loggos.files.ids import ROOT
+from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace import paths
+from loggos.files.namespace.inodes import Directory
+from loggos.files.namespace.tree import InodeTree
+
+
+class PublicPrefixes:
+    """Reads and changes the attribute stored.PUBLIC of buckets."""
+
+    def __init__(self, tree: InodeTree) -> None:
+        self._tree = tree
+
+    def buckets(self) -> list[str]:
+        """Return the names of the buckets that have the attribute, or had it when they were deleted or moved."""
+        return stored.xattr(self._tree.root, stored.PUBLISHED).decode().split() if ROOT in self._tree.directories else []
+
+    def directory(self, bucket: str) -> Directory | None:
+        """Return a bucket's directory, or None if it does not exist."""
+        node = self._tree.resolve([bucket]).node if ROOT in self._tree.directories else None
+        return node if isinstance(node, Directory) else None
+
+    def apply(self, command: SetPublicPrefixes, index: Index, stamps: Stamps) -> int:
+        """Set or remove the attribute of one bucket."""
+        names = [name for name in self.buckets() if name != command.bucket] + [command.bucket] * bool(command.value)
+        self._store([], stored.PUBLISHED, " ".join(names).encode())
+        self._store([command.bucket], stored.PUBLIC, command.value)
+        return 0
+
+    def renamed(self, source: str, target: str) -> None:
+        """Take the attribute from a bucket that was moved. It might come back from the trash after its workload has gone."""
+        if source.count("/") == 1:
+            self._store(paths.split(target), stored.PUBLIC, b"")
+
+    def _store(self, names: list[str], attribute: str, value: bytes) -> None:
+        resolved = self._tree.resolve(names)
+        if isinstance(resolved.node, Directory) and stored.xattr(resolved.node, attribute) != value:
+            self._tree.update(resolved, xattrs=stored.with_xattr(resolved.node, attribute, value))
