@@ -75,6 +75,14 @@ METRICS: Final[tuple[MetricSpec[FilesMetrics], ...]] = (
     ),
     MetricSpec(
         "counter",
+        "loggos_files_s3_expiries_total",
+        "What this node did for lifecycle rules: objects `deleted`, uploads `aborted`, those `spared` because they or the rules "
+        "had changed, removals that `failed`, and scans that were `postponed`.",
+        lambda source: source.files.expiries,
+        labels=("result",),
+    ),
+    MetricSpec(
+        "counter",
         "loggos_files_received_bytes_total",
         "Bytes received from WebHDFS and S3 clients, including HTTP headers.",
         lambda source: source.server.traffic.received_bytes,

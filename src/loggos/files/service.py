@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import ClassVar
@@ -42,6 +43,7 @@ class FileService:
     SIZES: ClassVar[IoSizes] = IoSizes()
     PIN_LIMIT_S: ClassVar[int] = PIN_S_MAX
     PART_BYTES_MIN: ClassVar[int] = PART_BYTES_MIN
+    EXPIRY_SCAN_S: ClassVar[int] = 3_600
     BLOCK_STORE: ClassVar[type[BlockStore]] = BlockStore
     PIPELINES: ClassVar[type[PipelineFactory]] = PipelineFactory
     READER: ClassVar[type[BlockReader]] = BlockReader
@@ -64,6 +66,8 @@ class FileService:
         self.reader = self.READER(context, self.sender, self.peers, self.block_store, self.SIZES)
         self.merging_appends: set[int] = set()  # the ids of the files whose appends are being merged
         self.object_leases: set[int] = set()  # the leases of the S3 uploads in progress
+        self.expiry_requested = asyncio.Event()  # set when this node has stored lifecycle rules
+        self.expiries = Counter[str]()  # what its scans have done, by result
         self.repacking = asyncio.Lock()  # held while files are moved out of blocks
         self.packers: dict[int, SmallFilePacker] = {}
         self.under_replicated: dict[int, int] = {}  # the block reconciler maintains these two

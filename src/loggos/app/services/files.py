@@ -88,7 +88,7 @@ class FilesNodeService(DataService):
         """Open the block store, start its maintenance, and return the addresses for WebHDFS and for block transfers."""
         from loggos.files.erasure import FileEraser
         from loggos.files.listener import FilesListener
-        from loggos.files.maintenance import compaction, scrubber, trash, upload_expiry
+        from loggos.files.maintenance import compaction, lifecycle_scan, scrubber, trash, upload_expiry
         from loggos.files.metrics import METRICS, FilesMetrics
 
         files, reconciler = cls.create_service(context)
@@ -111,6 +111,7 @@ class FilesNodeService(DataService):
             compaction.repack(files),
             trash.run_emptier(files),
             upload_expiry.run(files),
+            lifecycle_scan.run(files),
         )
         for work in (*maintenance, listener.close_idle_connections()):
             context.env.spawner.spawn(work, "files")

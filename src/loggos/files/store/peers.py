@@ -172,6 +172,7 @@ class BlockPeers:
                     await self._block_store.create(request.block, request.uses_reserve)
                 case FrameType.STATUS:
                     status = replace(self.status, capacity=self._block_store.capacity, free=self._block_store.free)
+                    status.wall_ms = self._context.env.clock.wall_ms()
                     return msgspec.msgpack.encode(replace(status, compaction_free=self._block_store.compaction_free))
                 case FrameType.SCRUB:
                     self.scrub_requested.set()
@@ -194,6 +195,12 @@ class BlockPeers:
             response = await pending
             needed.update(blocks if isinstance(response, BlockRequestError) else decode_block_ids(response))
         return [block for block in blocks if block not in needed]
+
+    async def agreed_wall_ms(self) -> int:
+        """Return the latest time that the clocks of a majority of the data nodes have reached, or 0 if too few respond."""
+        times = sorted([status.wall_ms for status in (await self.statuses()).values()], reverse=True)
+        half = sum([not store.is_removed for store in self._context.machine.blocks.stores]) // 2
+        return times[half] if half < len(times) else 0
 
     async def statuses(self) -> dict[int, DataNodeStatus]:
         """Return the status of each live data node that responds."""

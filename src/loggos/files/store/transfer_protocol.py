@@ -86,6 +86,7 @@ class DataNodeStatus(msgspec.Struct, rename="camel"):
     compaction_free: int = 0
     replicas: int = 0
     replica_bytes: int = 0
+    wall_ms: int = 0
 
 
 class BlockRequestError(LoggosError):

@@ -27,8 +27,10 @@ from loggos.files.http import HttpResponse
 from loggos.files.limits import NAME_BYTES_MAX, RESTORED_METADATA_BYTES_MAX, XATTR_BYTES_MAX
 from loggos.files.namespace import checks
 from loggos.files.namespace.attributes import check_xattr, may_access_xattr
-from loggos.files.namespace.inodes import STICKY
-from loggos.files.namespace.object_metadata import decode_restored
+from loggos.files.namespace.inodes import STICKY, File
+from loggos.files.namespace.lifecycle import decode_lifecycle
+from loggos.files.namespace.object_metadata import LIFECYCLE, RESTORED, decode_restored
+from loggos.files.objects import settings
 from loggos.files.objects.store import ObjectStore
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
 
@@ -135,10 +137,16 @@ async def restore_object_metadata(call: WebHdfsCall) -> HttpResponse:
     checks.check_superuser(call.by, "restoreObjectMetadata")
     body, _ = await call.request.take(RESTORED_METADATA_BYTES_MAX)
     try:
-        xattrs = decode_restored(b"".join(body))
+        xattrs = dict(decode_restored(b"".join(body)))
+        decode_lifecycle(xattrs.get(LIFECYCLE, b""))  # The state machine relies on decoding this.
     except (ValueError, msgspec.DecodeError) as error:
         raise FilesError(ErrorKind.ARGUMENT, f"The body is not S3 metadata ({error}): use `loggos restore --path`") from None
-    await ObjectStore(call.files).submit(RestoreObjectMetadata(call.by, call.path, xattrs))
+    store = ObjectStore(call.files)
+    if LIFECYCLE in xattrs:
+        await settings.require_level(store)
+    if settings.are_available(store) and isinstance(await call.require_inode(), File):
+        xattrs[RESTORED] = b"%d" % call.files.env.clock.wall_ms()  # or the rule that expired it would at once do so again
+    await store.submit(RestoreObjectMetadata(call.by, call.path, tuple(xattrs.items())))
     return EMPTY
 
 

@@ -1,0 +1,131 @@
+"""Finds the objects and uploads that lifecycle rules have expired, and proposes their removal (see namespace/expiry_ops.py).
+
+The live node with the lowest id scans once an hour, and any node scans after it has received rules. A scan uses a time that a
+majority of the nodes' clocks have reached. It records its position on the log, so that any node can resume it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from loggos.base.polling import seconds_until_multiple
+from loggos.files.commands import Expire, ExpireObject, ExpireUpload, RecordExpiryScan
+from loggos.files.context import paced
+from loggos.files.errors import FilesError
+from loggos.files.limits import BATCH_CHANGES_MAX
+from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace import traversal
+from loggos.files.namespace.expiry_ops import fingerprint
+from loggos.files.namespace.lifecycle import Lifecycle
+from loggos.files.objects import keys
+from loggos.files.objects.listing import Listing, Query
+from loggos.files.service import FileService
+
+logger = logging.getLogger(__name__)
+
+_PAUSE_S: Final = 0.02  # after each page, whose removals fit one log entry: at most 3,200 keys a second
+_RECORD_EVERY_S: Final = 5  # A restart repeats at most this much of a scan.
+
+
+async def run(files: FileService) -> None:
+    """Scan periodically, and on request."""
+    while True:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds_until_multiple(files.env.clock.wall_ms(), files.EXPIRY_SCAN_S)):
+                await files.expiry_requested.wait()
+        if files.expiry_requested.is_set() or (files.has_joined.is_set() and files.is_first_live_node):
+            files.expiry_requested.clear()
+            await _scan(files)
+
+
+async def _scan(files: FileService) -> None:
+    tree = files.machine.tree
+    entries = paced(traversal.children(tree, tree.root))
+    buckets = [name async for name, node in entries if stored.xattr(node, stored.LIFECYCLE) and keys.is_bucket_name(name)]
+    last = files.machine.expiry.last_scan()
+    if not buckets:
+        if last is not None:
+            await files.sender.send(RecordExpiryScan(0))
+        return
+    if not (agreed_ms := await files.peers.agreed_wall_ms()):
+        files.expiries["postponed"] += 1
+        logger.warning("lifecycle rules are not applied, because no majority of the nodes reported its time: start the others")
+        return
+    start = RecordExpiryScan(agreed_ms, last.bucket, last.after) if last else RecordExpiryScan(agreed_ms)
+    await files.sender.send(start)
+    scan = _Scan(files, agreed_ms)
+    for bucket in sorted(buckets):
+        if bucket >= start.bucket:
+            await scan.expire(bucket, start.after if bucket == start.bucket else "")
+    await files.sender.send(RecordExpiryScan(agreed_ms))
+    if start.bucket:
+        files.expiry_requested.set()  # for the keys before that position
+
+
+class _Scan:
+    def __init__(self, files: FileService, agreed_ms: int) -> None:
+        self._files = files
+        self._state = files.machine.expiry
+        self._agreed_ms = agreed_ms
+        self._recorded_s = files.env.loop.time()
+
+    async def expire(self, bucket: str, after: str) -> None:
+        """Apply a bucket's rules to its uploads and to its keys above `after`, and report the results."""
+        counts = Counter[str]()
+        reason = ""
+        for outcome, pages in (("aborted", self._uploads(bucket)), ("deleted", self._objects(bucket, after))):
+            async for changes in pages:
+                for result in await asyncio.gather(*map(self._files.sender.send, changes)):
+                    if not isinstance(result, int):
+                        reason = result[1]
+                    for counter in (counts, self._files.expiries):
+                        counter["spared" if result == 0 else outcome if result == 1 else "failed"] += 1
+                await asyncio.sleep(_PAUSE_S)
+        if counts["deleted"] or counts["aborted"]:
+            logger.info("applied lifecycle rules", {"bucket": bucket, **counts})
+        if reason:
+            message = "lifecycle rules cannot remove some objects or uploads: set the rules as a user who can delete them"
+            logger.warning(message, {"bucket": bucket, "failed": counts["failed"], "reason": reason})
+
+    async def _uploads(self, bucket: str) -> AsyncIterator[list[Expire]]:
+        lifecycle = self._state.lifecycle(bucket)
+        uploads = self._files.machine.multipart.uploads_in(bucket)
+        while page := list(islice(uploads, BATCH_CHANGES_MAX)):
+            yield [
+                ExpireUpload(bucket, each.key, keys.key_path(bucket, each.key), self._agreed_ms, each.id)
+                for each in page
+                if lifecycle.aborts(each.key, each.started_ms, self._agreed_ms, self._state.DAY_MS)
+            ]
+
+    async def _objects(self, bucket: str, resume_after: str) -> AsyncIterator[list[Expire]]:
+        files = self._files
+        for prefix in self._state.lifecycle(bucket).prefixes():
+            after: str | None = resume_after
+            while after is not None:
+                listing = Listing(files.machine, files.superuser, None, Query(bucket, prefix, "", after, BATCH_CHANGES_MAX))
+                page = None
+                while page is None:
+                    await asyncio.sleep(0)
+                    if not (lifecycle := self._state.lifecycle(bucket)).rules:  # They or the bucket were deleted.
+                        return
+                    page = listing.advance()
+                yield [change for each in page.objects if (change := self._expiry_of(lifecycle, bucket, each.key))]
+                after = page.next_after
+                if after and files.env.loop.time() - self._recorded_s >= _RECORD_EVERY_S:
+                    await files.sender.send(RecordExpiryScan(self._agreed_ms, bucket, after))
+                    self._recorded_s = files.env.loop.time()
+
+    def _expiry_of(self, lifecycle: Lifecycle, bucket: str, key: str) -> ExpireObject | None:
+        objects = self._files.machine.objects
+        with suppress(FilesError):  # S3 cannot name this file of another protocol.
+            path = keys.key_path(bucket, key)
+            node = objects.object_at(objects.resolve(self._files.superuser, path), path)
+            if node is not None and self._state.is_due(lifecycle, key, node, self._agreed_ms):
+                return ExpireObject(bucket, key, path, self._agreed_ms, fingerprint(node))
+        return None
