@@ -116,12 +116,7 @@ async def read(body: Body, root: str, *levels: Collection[str], bytes_max: int =
     start with the root's children.
     """
     builder = _BoundedBuilder(levels)
-    parser = expat.ParserCreate("UTF-8")
-    parser.buffer_text = True
-    parser.StartElementHandler = builder.start
-    parser.EndElementHandler = builder.end
-    parser.CharacterDataHandler = builder.tree.data
-    parser.StartDoctypeDeclHandler = builder.doctype
+    parser = _parser(builder)
     total = 0
     size = _SLICE_BYTES
     while size == _SLICE_BYTES:
@@ -131,11 +126,36 @@ async def read(body: Body, root: str, *levels: Collection[str], bytes_max: int =
             raise S3Error(400, "MaxMessageLengthExceeded", f"The XML is longer than {bytes_max} bytes: send fewer entries")
         if not total:
             return Element(root)
-        try:
-            parser.Parse(b"".join(chunks), size < _SLICE_BYTES)
-        except expat.ExpatError as error:
-            raise malformed(str(error)) from None
+        _feed(parser, b"".join(chunks), is_last=size < _SLICE_BYTES)
         await asyncio.sleep(0)
+    return _finish(builder, root)
+
+
+def parse(text: bytes, root: str, *levels: Collection[str]) -> Element:
+    """Parse a short document that is not a request's body, as `read` does."""
+    builder = _BoundedBuilder(levels)
+    _feed(_parser(builder), text, is_last=True)
+    return _finish(builder, root)
+
+
+def _parser(builder: _BoundedBuilder) -> expat.XMLParserType:
+    parser = expat.ParserCreate("UTF-8")
+    parser.buffer_text = True
+    parser.StartElementHandler = builder.start
+    parser.EndElementHandler = builder.end
+    parser.CharacterDataHandler = builder.tree.data
+    parser.StartDoctypeDeclHandler = builder.doctype
+    return parser
+
+
+def _feed(parser: expat.XMLParserType, text: bytes, is_last: bool) -> None:
+    try:
+        parser.Parse(text, is_last)
+    except expat.ExpatError as error:
+        raise malformed(str(error)) from None
+
+
+def _finish(builder: _BoundedBuilder, root: str) -> Element:
     if (parsed := builder.tree.close()).tag != root:
         raise malformed(f"its root must be {root}")
     if builder.unknown:

@@ -15,7 +15,7 @@ import msgspec
 
 from loggos.base.interfaces import Buffer
 from loggos.files.http import HttpRequest
-from loggos.files.s3 import http_headers
+from loggos.files.s3 import http_headers, tags
 from loggos.files.s3.errors import S3Error
 
 FIELDS_BYTES_MAX: Final = 20 << 10  # before the file, as in S3
@@ -54,7 +54,9 @@ class Form:
     def headers(self) -> dict[str, str]:
         """Return the fields as the headers that a PUT would have."""
         return {
-            f"x-amz-{name}" if name in ("acl", "tagging") else name: http_headers.from_text(name, value)
+            f"x-amz-{name}" if name in ("acl", "tagging") else name: http_headers.from_text(
+                name, tags.from_form(value) if name == "tagging" else value
+            )
             for name, value in self.fields.items()
             if name != "policy" and not name.startswith("x-ignore-")
         }

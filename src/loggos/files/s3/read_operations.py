@@ -6,6 +6,7 @@ from typing import Final
 
 from loggos.files.downloads import respond_with_range
 from loggos.files.http import OCTETS, HttpResponse
+from loggos.files.namespace.object_metadata import TAGS_HEADER
 from loggos.files.objects.store import ObjectInfo
 from loggos.files.s3 import (
     checksums,
@@ -66,6 +67,8 @@ async def respond_with_object(call: S3Call, info: ObjectInfo) -> HttpResponse:
     """Return the response to GetObject or HeadObject for this version of the object."""
     headers = {"ETag": f'"{info.etag}"', "Last-Modified": http_headers.date(info.modified_ms // 1000), "Accept-Ranges": "bytes"}
     headers.update(info.headers)
+    if tags := dict(info.stored_headers).get(TAGS_HEADER):
+        headers["x-amz-tagging-count"] = str(tags.count("&") + 1)
     for name, value in call.parameters.items():
         if name in _OVERRIDES:
             headers[_OVERRIDES[name]] = http_headers.from_text(name, value)
@@ -115,17 +118,10 @@ async def get_attributes(call: S3Call) -> HttpResponse:
     return response._replace(headers=f"Last-Modified: {http_headers.date(info.modified_ms // 1000)}\r\n")
 
 
-async def get_tags(call: S3Call) -> HttpResponse:
-    """GetObjectTagging. No object has tags, but the AWS CLI asks for them before it copies a large one."""
-    await call.store.stat(call.who.by, call.bucket, call.key)
-    return document("Tagging", element("TagSet"))
-
-
 _GET: Final = ("partNumber", *_OVERRIDES, *http_headers.CONDITIONS)
 _ATTRIBUTES: Final = ("x-amz-object-attributes", "x-amz-max-parts", "x-amz-part-number-marker")
 ROUTES: Routes = {
     "GET /bucket/key": Route("GetObject", get_object, (Operation.READ,), _GET),
     "HEAD /bucket/key": Route("HeadObject", get_object, (Operation.READ,), _GET),
-    "GET /bucket/key?tagging": Route("GetObjectTagging", get_tags, (Operation.READ,)),
     "GET /bucket/key?attributes": Route("GetObjectAttributes", get_attributes, (Operation.READ,), _ATTRIBUTES),
 }

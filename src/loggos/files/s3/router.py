@@ -21,12 +21,14 @@ from loggos.files.s3 import (
     copy_operations,
     cors,
     http_headers,
+    lifecycle_operations,
     list_operations,
     multipart_operations,
     other_sites,
     public_operations,
     public_reads,
     read_operations,
+    tag_operations,
     unsupported,
     write_operations,
 )
@@ -53,7 +55,7 @@ logger = logging.getLogger(__name__)
 ROUTES: Final[Routes] = {
     **bucket_operations.ROUTES, **list_operations.ROUTES, **read_operations.ROUTES, **write_operations.ROUTES,
     **copy_operations.ROUTES, **multipart_operations.ROUTES,
-    **absent_features.ROUTES, **public_operations.ROUTES,
+    **absent_features.ROUTES, **public_operations.ROUTES, **tag_operations.ROUTES, **lifecycle_operations.ROUTES,
 }  # fmt: skip
 _MEDIA: Final = re.compile(r"(?:audio|video)/[a-z0-9.-]+(?:;[^,]*)?")  # A browser uses the last of several types.
 
@@ -253,7 +255,10 @@ async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
     try:
         if expected := call.headers.get("x-amz-expected-bucket-owner"):
             await call.check_owner(call.bucket, expected)
-        return await route.handler(call)
+        response = await route.handler(call)
+        if route.name in lifecycle_operations.ANNOUNCING and (expiration := lifecycle_operations.expiration_header(call)):
+            return response._replace(headers=response.headers + expiration)
+        return response
     except FilesError as error:
         if error.kind is ErrorKind.ACCESS_DENIED:
             call.who.record_denial(route.name, path)

@@ -12,7 +12,7 @@ USER_METADATA: Final = "x-amz-meta-"
 _READS: Final = ("GET", "HEAD")
 _CONDITIONS: Final = ("if-match", "if-none-match", "if-unmodified-since", "content-range")
 _SIGNIFICANT_HEADER: Final = re.compile(
-    r"x-amz-(?:acl|grant-|tagging|object-ownership|copy-source|rename-source|write-offset|loggos-(?!lock(?:-token)?$)"
+    r"x-amz-(?:acl|grant-|object-ownership|copy-source|rename-source|write-offset|loggos-(?!lock(?:-token)?$)"
     r"|checksum-(?!(?:algorithm|mode|type|crc32c?|crc64nvme|sha1|sha256)$)|(?!meta-).*(?:encryption|object-lock|\bif-))"
 )
 # These select another operation. Signature Version 2 signs a name with `=` or `&` like the parameters that it spells.
@@ -40,8 +40,6 @@ _DEFAULTS: Final = {  # values that ask for what Loggos does anyway
     "x-amz-server-side-encryption-bucket-key-enabled": ("false",),
     "x-amz-object-ownership": ("bucketownerenforced",),
     "x-amz-bucket-object-lock-enabled": ("false",),
-    "x-amz-tagging": ("",),
-    "x-amz-tagging-directive": ("copy", "replace"),
 }
 
 
