@@ -44,6 +44,10 @@ from_conda() {
     from_conda weed seaweedfs 4.18
     from_conda actionlint actionlint 1.7
     from_conda valkey-server valkey-server 9
+    from_conda mc minio-client 2025.08.13  # these four are clients of S3
+    from_conda s5cmd s5cmd 2.3.0
+    from_conda rclone rclone 1.73.3
+    from_conda litestream litestream 0.5.10
     from_conda python3.13 python 3.13  # for a project that asks for another Python than the node's, and for the job `newest`
     # Debian's Pebble has no renewal information (RFC 9773).
     [ -x "$tools/pebble/bin/pebble" ] ||

@@ -148,6 +148,8 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-promtool": lambda: shutil.which("promtool") is None,
     "no-seaweedfs": lambda: shutil.which("weed") is None,
     "no-second-python": lambda: not import_module("tests.fleet.code.machines").second_python(),
+    "no-aws-sdk": lambda: maven.class_path(maven.AWS_SDK) is None,
+    "no-s3-commands": lambda: not import_module("tests.interop.s3.tools").are_commands_installed(),
     "no-s3-clients": lambda: not import_module("tests.interop.s3.tools").are_installed(),
     "no-pebble": lambda: shutil.which("pebble") is None,
     "no-recent-pebble": lambda: not import_module("tests.fleet.pebble").RECENT_PEBBLE.exists(),

@@ -26,6 +26,7 @@ KAFKA = (
     "org.apache.logging.log4j:log4j-slf4j-impl:2.25.5",  # for its logs
 )
 HADOOP = ("org.apache.hadoop:hadoop-client:3.5.0", "org.apache.hadoop:hadoop-hdfs:3.5.0")
+AWS_SDK = ("software.amazon.awssdk:s3-transfer-manager:2.59.7",)
 ICEBERG = ("org.apache.iceberg:iceberg-spark-runtime-4.1_2.13:1.11.0",)  # fetched only where Spark is installed
 FETCH_DEADLINE_S = 90  # less than a test may take
 PROJECT = """<project xmlns="http://maven.apache.org/POM/4.0.0">
@@ -69,5 +70,5 @@ def fetch(libraries: tuple[str, ...], folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    for wanted in (ZOOKEEPER, CURATOR, curator("5.5.0"), KAFKA, HADOOP):
+    for wanted in (ZOOKEEPER, CURATOR, curator("5.5.0"), KAFKA, HADOOP, AWS_SDK):
         print(class_path(wanted))
