@@ -23,6 +23,7 @@ logger = logging.getLogger(__name__)
 
 _ABSOLUTE: Final = re.compile(r"https?://([^/?]*)(.*)", re.IGNORECASE)
 _S3_TARGET: Final = re.compile(r"/(?!webhdfs(?:[/?]|$))")
+_WEBHDFS_OPERATION: Final = re.compile(r"[?&]op=", re.IGNORECASE)
 
 
 class _RejectedConnection(asyncio.Protocol):
@@ -96,4 +97,9 @@ class FilesListener:
             request.headers = {**request.headers, "host": absolute[1]}
         if request.is_http_10:
             request.headers = {"host": address_of(self._files.context, self._files.node, WEBHDFS), **request.headers}
-        return self.s3.handle(request) if _S3_TARGET.match(request.target) else self.webhdfs.handle(request)
+        is_s3 = _S3_TARGET.match(request.target) or (not _WEBHDFS_OPERATION.search(request.target) and self._is_key(request))
+        return self.s3.handle(request) if is_s3 else self.webhdfs.handle(request)
+
+    def _is_key(self, request: HttpRequest) -> bool:
+        """Return whether the whole path is an object's key, which may then begin with `webhdfs/`."""
+        return request.target.startswith("/") and self.s3.virtual_hosts.below_own_name(request.headers) is not None

@@ -61,11 +61,12 @@ class S3Call:
     who: Requester
     body: Body
 
-    def __init__(self, store: ObjectStore, request: HttpRequest) -> None:
+    def __init__(self, store: ObjectStore, request: HttpRequest, host_bucket: str = "") -> None:
         self.store = store
         self.request = request
         path, _, query = request.target.partition("?")
-        bucket, _, key = path[1:].partition("/")
+        bucket, _, key = (host_bucket + path if host_bucket else path[1:]).partition("/")
+        self.host_bucket = host_bucket  # the bucket if the host name names it, or ""
         self.bucket = unquote(bucket)
         self.key = unquote(key)
         self.headers = request.headers
@@ -95,7 +96,8 @@ class S3Call:
         request = self.request
         is_encrypted = request.connection.transport.get_extra_info("ssl_object") is not None
         scheme = "https" if is_encrypted or request.headers.get("x-forwarded-proto") == "https" else "http"
-        return f"{scheme}://{request.headers.get('host', '')}/{self.bucket}/{quote(self.key)}"
+        bucket = "" if self.host_bucket else f"/{self.bucket}"
+        return f"{scheme}://{request.headers.get('host', '')}{bucket}/{quote(self.key)}"
 
 
 class Route(NamedTuple):

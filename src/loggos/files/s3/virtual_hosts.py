@@ -1,11 +1,12 @@
-"""Recognises a request that names its bucket in the host name. Loggos addresses buckets only by path.
+"""Recognises a request that names its bucket in the host name.
 
-Such a request looks exactly like a path-style one to another host name, so the first part of its key would be taken for the
-bucket. An address, a name without a dot and a name in the node's configuration are path-style. Any other name is rejected if:
+Such a request looks exactly like a path-style one to another host name. An address, a name without a dot and a name in the node's
+configuration are path-style. For any other name:
 
-- It is below an address or a name in the configuration. Below `localhost` or a domain such as `example.org`, the bucket must also
-  exist, because released clients use path style with names such as `s3.localhost`.
-- It is the name of a bucket, or begins with one, and the path begins with another name.
+- Below an address or a name in the configuration, it names a bucket. Below `localhost` or a domain such as `example.org`, clients
+  also use path style, as with `store.localhost`. There the bucket must exist, or the request must make no sense in path style.
+- If it begins with the name of a bucket, and the path begins with another name, the request is rejected. Either reading could
+  change the wrong bucket.
 """
 
 from __future__ import annotations
@@ -15,12 +16,23 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from loggos.files.objects.keys import is_bucket_name
+from loggos.files.s3.call import S3Call
 from loggos.files.s3.errors import S3Error
 from loggos.node.config import parse_ip
 
-USE_PATH_STYLE: Final = 'set the client to path-style addressing (forcePathStyle, UsePathStyle or addressing_style = "path")'
+_OF_LIST_BUCKETS: Final = frozenset(
+    ("prefix", "continuation-token", "max-buckets", "bucket-region", "x-id", "AWSAccessKeyId", "Signature", "Expires")
+)
 _HOST_CHARS_MAX: Final = 260  # a DNS name and a port
 _CACHED_MAX: Final = 256  # host names, of which a cluster has few
+
+
+def fits_path_style(call: S3Call) -> bool:
+    """Return whether a request that was parsed in path style can have been meant that way."""
+    if not call.bucket:
+        return call.request.method in ("GET", "OPTIONS") and _OF_LIST_BUCKETS.issuperset(call.parameters)
+    is_upload = "x-amz-sdk-checksum-algorithm" in call.headers and call.parameters.keys() <= {"x-id"}
+    return is_bucket_name(call.bucket) and (bool(call.key) or not is_upload)
 
 
 class Suspect(NamedTuple):
@@ -40,9 +52,10 @@ class Suspect(NamedTuple):
 
     def error(self) -> S3Error:
         """Return the error for such a request."""
+        endpoint = "" if self.is_own or not self.endpoint else f"add {self.endpoint} to http_names, or "
         reason = (
-            f"The host name {self.host} names the bucket {self.bucket}, but Loggos does not support virtual-hosted-style "
-            f"requests: {USE_PATH_STYLE}. If that is the endpoint's own name, add it to http_names in the nodes' configuration"
+            f"The host name {self.host} may name the bucket {self.bucket}. If it does, {endpoint}use path-style addressing with "
+            "the endpoint's own name. If it is that name, add it to http_names in the nodes' configuration"
         )
         return S3Error(400, "InvalidRequest", reason)
 
@@ -57,6 +70,13 @@ class VirtualHosts:
     def suspects(self, headers: Mapping[str, str]) -> tuple[Suspect, ...]:
         """Return the readings of a request's host name that name a bucket."""
         return self._suspects(headers.get("host", "")[:_HOST_CHARS_MAX])
+
+    def below_own_name(self, headers: Mapping[str, str]) -> Suspect | None:
+        """Return the reading whose endpoint is a name of this cluster. The proxy routes by path, so its requests have none."""
+        for suspect in self.suspects(headers):
+            if suspect.is_own and not headers.get("via", "").endswith(" loggos"):
+                return suspect
+        return None
 
     def _split(self, host: str) -> Iterator[Suspect]:
         name = host.lower().partition(":")[0].removesuffix(".")

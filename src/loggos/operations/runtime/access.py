@@ -119,7 +119,7 @@ def secure_process(
 
     secrets = SecretsDirectory(security.secrets)
     operator = OperatorCertificate(security.certificate, security.key, security.ca, wall_s) if security.certificate else None
-    contexts = NodeContexts(secrets, config.id, certificate_hosts(config), wall_s, operator)
+    contexts = NodeContexts(secrets, config.id, certificate_hosts(config) + bucket_hosts(config), wall_s, operator)
     access = AccessControl(users, secrets, is_enforced=is_enforced, read_barrier=read_barrier)
     network = env.network = SecureNetwork(env.network, contexts.current, lambda: access.is_enforced, env.clock.monotonic)
     access.on_enforced.append(network.close_plain_connections)
@@ -130,6 +130,11 @@ def secure_process(
 
     contexts.on_distrust = distrust
     return ProcessSecurity(access, NodeTls(secrets, contexts, network))
+
+
+def bucket_hosts(config: NodeConfig) -> list[str]:
+    """Return the wildcard names under which S3 clients reach a bucket that they name in the host."""
+    return [f"*.{name}" for name in (*config.http_names, *config.security.names) if is_host(name) and parse_ip(name) is None]
 
 
 def certificate_hosts(config: NodeConfig) -> list[str]:
