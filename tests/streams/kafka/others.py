@@ -21,6 +21,11 @@ from kio.static.constants import EntityType
 from loggos.protocols.kafka.schema import Message
 
 _SUFFIXES = {"request": "Request", "response": "Response", "data": ""}
+# The oldest version in Kafka 4 (KIP-896) of each API that Loggos serves from version 0. The definitions keep the older fields.
+OLDEST_IN_KAFKA_4 = {
+    **dict.fromkeys(("CreateAcls", "DeleteAcls", "DescribeAcls", "DeleteTopics", "DescribeConfigs", "DescribeLogDirs"), 1),
+    **dict.fromkeys(("CreateTopics", "OffsetForLeaderEpoch"), 2),
+}
 
 
 def definition(message: Message) -> dict[str, Any] | None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from loggos.protocols.kafka.schema import UUID_BYTES, Field, Message, messages
-from tests.streams.kafka.others import definition
+from tests.streams.kafka.others import OLDEST_IN_KAFKA_4, definition
 
 DEFINED = [message for message in messages().values() if definition(message) is not None]
 _EMPTY = {"string": "", "bytes": b"", "records": b"", "uuid": bytes(UUID_BYTES), "bool": False}
@@ -59,6 +59,6 @@ def test_a_message_is_as_apache_kafka_defines_it(message: Message) -> None:
     defined = definition(message)
     assert defined is not None and message.key == defined.get("apiKey", -1)
     for version in message.versions:
-        assert has(defined["validVersions"], version)
+        assert has(defined["validVersions"], version) == (version >= OLDEST_IN_KAFKA_4.get(message.name, 0))
         assert (version >= message.flexible_from) == has(defined["flexibleVersions"], version)
         compare(message.fields, defined["fields"], version)

@@ -14,6 +14,7 @@ from zlib import crc32
 import msgspec
 
 from loggos.protocols.kafka.schema import requests
+from tests.streams.kafka.others import OLDEST_IN_KAFKA_4
 from tests.streams.model import groups, reads, steps, topics, transactions, writes
 from tests.streams.model.client import Client, Exchange, Mismatch, expect
 from tests.streams.model.cluster import Cluster
@@ -57,14 +58,15 @@ HANDLERS: dict[type, Callable[[Model, Any], Exchange | None]] = {
 
 @cache
 def advertised() -> dict[str, range]:
-    """The versions that Loggos advertises. Both systems get these, so that they get the same requests."""
+    """The versions that Loggos advertises and Kafka 4 has. Both systems get these, so that they get the same requests."""
     with simulated_loggos(0, 1, 0.2) as cluster:
         client = Client(cluster, {})
         cluster.sleep(3)
         found = {}
         for each in client.ask(1, "ApiVersions", {}, 0).api_keys:
             request = requests()[each.api_key]
-            found[request.name] = range(max(each.min_version, request.versions.start), each.max_version + 1)
+            oldest = OLDEST_IN_KAFKA_4.get(request.name, request.versions.start)
+            found[request.name] = range(max(each.min_version, oldest), each.max_version + 1)
     return found
 
 

@@ -7,6 +7,7 @@ from typing import Any, Final, TypeVar
 
 from loggos.base.errors import ClientError
 from loggos.client.streams.records import TopicError
+from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 
 try:
     from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -31,9 +32,7 @@ C = TypeVar("C")
 RECORD_BYTES_MAX: Final = 1_000_000_000  # librdkafka's upper bound, so that the topic's own limit is the one that applies
 BATCH_BYTES: Final = 1_000_000  # librdkafka's default, just below the default of max.message.bytes
 COMMON: Final[Mapping[str, Any]] = {
-    # With the defaults (60 s and 30 s) a client waits for a hung broker long after another has taken over its partitions.
-    "socket.timeout.ms": 10_000,
-    "socket.connection.setup.timeout.ms": 10_000,
+    **LIBRDKAFKA_TIMEOUTS,
     # Added partitions are found by this refresh. The cache's age would otherwise shrink with it, to three intervals.
     "topic.metadata.refresh.interval.ms": 5_000,
     "metadata.max.age.ms": 900_000,

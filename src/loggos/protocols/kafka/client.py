@@ -37,6 +37,7 @@ RETRY_S: Final = 0.1
 _HEAD: Final = struct.Struct(">hhih")
 _SIZE: Final = struct.Struct(">i")
 _NEWEST: Final = {"OffsetCommit": 9, "OffsetFetch": 9}  # later versions identify topics by id, not by name
+_OLDEST: Final = {"DescribeConfigs": 1}  # version 0 does not say which settings a topic overrides
 _GROUP: Final = 0  # FindCoordinator's key type for groups
 _TLS_ALERT: Final = b"\x15\x03"  # how a port that requires TLS answers a plain request
 
@@ -137,7 +138,7 @@ class BrokerConnection:
         """
         request = messages()[name, "request"]
         theirs = self._versions.get(request.key, range(0))
-        known = range(max(theirs.start, request.versions.start), min(theirs.stop, request.versions.stop))
+        known = range(max(theirs.start, _OLDEST.get(name, request.versions.start)), min(theirs.stop, request.versions.stop))
         if not known:
             raise KafkaFailure(f"the broker at {self._where} does not support {name}")
         return self._call(name, min(known[-1], _NEWEST.get(name, known[-1])), message)

@@ -6,7 +6,7 @@
       responses []                         an array of records, whose fields are indented; `[]int32`: of numbers
       diverging_epoch {} #0                one record; `#`: the tag of a tagged field
 
-The facts are taken from the message definitions of Apache Kafka 4.
+The facts are taken from the message definitions of Apache Kafka 4, which still describe the versions that it has removed.
 """
 
 from __future__ import annotations

@@ -254,7 +254,7 @@ async def _delete_matching(broker: Broker, caller: Caller, wanted: Any) -> dict[
 
 
 APIS = (
-    Api("DescribeAcls", range(1, 4), describe_acls),
-    Api("CreateAcls", range(1, 4), create_acls),
-    Api("DeleteAcls", range(1, 4), delete_acls),
+    Api("DescribeAcls", range(4), describe_acls),
+    Api("CreateAcls", range(4), create_acls),
+    Api("DeleteAcls", range(4), delete_acls),
 )

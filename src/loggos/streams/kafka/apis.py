@@ -3,7 +3,7 @@
     async def delete_topics(broker: Broker, request: Request) -> Response:
         return {"responses": [await ... for topic in request.message.topics]}
 
-    APIS = (Api("DeleteTopics", range(1, 7), delete_topics),)
+    APIS = (Api("DeleteTopics", range(7), delete_topics),)
 
 `request.message` has the fields of all versions, and response fields that the version lacks are omitted
 (protocols/kafka/codec.py). A handler that never waits should be a plain function, which is cheaper.

@@ -21,6 +21,7 @@ from loggos.streams.groups.settings import SETTINGS_LEVEL, ChangeGroupSettings, 
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.kafka.audit import audited
 from loggos.streams.kafka.config_entries import (
+    ConfigSource,
     broker_configs,
     cluster_default_configs,
     definitions_for_groups,
@@ -101,6 +102,8 @@ def _describe(broker: Broker, request: Request, entry: Any) -> dict[str, Any]:
             raise _unsupported_resource(entry)
     except KafkaError as failure:
         return answer | {"error_code": failure.code, "error_message": failure.reason}
+    if request.version == 0:
+        found = [each | {"is_default": each["config_source"] == ConfigSource.DEFAULT} for each in found]
     wanted = {"synonyms": request.message.include_synonyms, "documentation": request.message.include_documentation}
     return answer | {"configs": [{key: value for key, value in each.items() if wanted.get(key, True)} for each in found]}
 
@@ -271,9 +274,7 @@ def _audit_fields(name: str, command: SettingsCommand) -> dict[str, Any]:
     return resource | {key: "; ".join(found) for key, found in (("set", changed), ("reset", reset)) if found}
 
 
-async def _change(
-    broker: Broker, request: Request, name: str, propose: Callable[[], SettingsCommand]
-) -> None:
+async def _change(broker: Broker, request: Request, name: str, propose: Callable[[], SettingsCommand]) -> None:
     """Change the settings of the resource `name`, with the command that `propose()` builds from the current settings.
 
     If another client has changed them meanwhile, the command is built again and retried.
@@ -295,7 +296,7 @@ async def _change(
 
 
 APIS = (
-    Api("DescribeConfigs", range(1, 5), describe_configs),
+    Api("DescribeConfigs", range(5), describe_configs),
     Api("AlterConfigs", range(3), alter_configs),
     Api("IncrementalAlterConfigs", range(2), incremental_alter_configs),
     Api("ListConfigResources", range(2), list_resources),

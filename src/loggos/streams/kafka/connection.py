@@ -16,6 +16,7 @@ This module does not interpret requests; see apis.py.
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import struct
 from collections import deque
@@ -25,16 +26,20 @@ from typing import TYPE_CHECKING, Final, cast
 from loggos.base.errors import FrameError
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import KAFKA_FRAME_BYTES_MAX, KAFKA_GUARANTEED_BYTES
+from loggos.protocols.kafka.schema import requests
 from loggos.protocols.port_query import QUERY, format_answer
 from loggos.streams.kafka.memory_budget import MemoryBudget
 
 if TYPE_CHECKING:
     from loggos.streams.kafka.callers import Caller
 
+logger = logging.getLogger(__name__)
+
 KAFKA_INITIAL_BUFFER_BYTES: Final = 16 << 10  # first buffer of a partial request; it grows as bytes arrive
 KAFKA_REQUESTS_PER_TURN_MAX: Final = 32  # requests of one connection before others are served: about 2 ms
 KAFKA_UNANSWERED_MAX: Final = 1_000  # unanswered requests per connection; beyond it the broker stops reading
 KAFKA_OUTPUT_BYTES_MAX: Final = 64 << 10  # unread responses per connection; beyond it no further request is handled
+_LOGGED_ID_CHARS_MAX: Final = 200  # of a client id, which can have 32 KiB
 _SIZE: Final = struct.Struct(">i")
 _HEAD: Final = struct.Struct(">hhih")  # API key, version, correlation id, length of the client id
 _KEY: Final = struct.Struct(">h")
@@ -64,6 +69,12 @@ class RawRequest:
         self.body = frame[end:]
         self.chunks: Sequence[Buffer] | None = None
         self.began_s = 0.0  # when the server began to handle it, by the monotonic clock
+
+    def log_fields(self) -> dict[str, object]:
+        """Return the fields that identify this request and its sender in a log line. An unknown API is named by its key."""
+        api = requests()[self.key].name if self.key in requests() else self.key
+        client_id = self.client[:_LOGGED_ID_CHARS_MAX]
+        return {"api": api, "version": self.version, "client_id": client_id, "client": self.connection.host}
 
     def respond(self, chunks: Sequence[Buffer]) -> None:
         """Provide the encoded response, from after the correlation id, or no chunks if the client expects none.
@@ -223,7 +234,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         while len(data) - at >= _SIZE.size and not self._is_blocked():
             size = _SIZE.unpack_from(data, at)[0]
             if size not in self._frame_bytes:
-                raise FrameError(f"a request of {size} bytes; the limit is {self._frame_bytes[-1]}")
+                raise self._wrong_size(size, data[at + _SIZE.size :])
             first = at + _SIZE.size
             last = at + _SIZE.size + size
             if last > len(data):
@@ -243,6 +254,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._last_key = request.key
             self._on_request(request)
         return at
+
+    def _wrong_size(self, size: int, start: memoryview) -> FrameError:
+        """Return the error for a request whose size is not allowed, and log it if the client has spoken Kafka's protocol."""
+        reason = f"a request of {size} bytes; the limit is {self._frame_bytes[-1]}"
+        if self.has_had_requests:
+            fields = self._parse(self, start).log_fields() if len(start) >= HEAD_BYTES else {"client": self.host}
+            logger.warning("Kafka request refused", {**fields, "why": reason})
+        return FrameError(reason)
 
     def _may_overlap(self, key: int) -> bool:
         return key == self._last_key and key in self._pipelined

@@ -26,7 +26,7 @@ KAFKA_FETCH_BYTES_MAX: Final = 55 << 20  # of records in one Fetch response, as 
 KAFKA_FETCH_DISCARDED_BYTES_MAX: Final = 4 << 20  # one Fetch stops reading after discarding this much as too large
 _TIMER_RESOLUTION_S: Final = 0.001  # uvloop may round a shorter wait to none, and the fetch would spin
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL = -1, -2, -3, -4  # special timestamps of ListOffsets
-LATEST_TIERED = -5  # there is no such offset without tiered storage
+EARLIEST_PENDING_UPLOAD = -6  # the lowest special timestamp; it and -5 have no offset without tiered storage
 READ_COMMITTED = 1  # isolation level
 FULL_FETCH_EPOCHS = (-1, 0)  # with these session epochs a request names all its partitions, whatever its session id (KIP-227)
 
@@ -262,7 +262,7 @@ async def _find_offset(partition: LocalReplica | Code, one: Any, is_committed: b
     answer = {"partition_index": one.partition_index, "error_code": leader_error, "timestamp": -1, "offset": -1}
     if isinstance(partition, Code) or partition.leader_state is None or leader_error:
         return answer
-    if one.timestamp < LATEST_TIERED:
+    if one.timestamp < EARLIEST_PENDING_UPLOAD:
         return answer | {"error_code": Code.UNSUPPORTED_VERSION}
     present = LeaderEpoch(partition.leader_state.epoch, partition.leader_state.epoch_start)
     if one.timestamp in (EARLIEST, EARLIEST_LOCAL):
@@ -291,4 +291,4 @@ def _position(partition: LocalReplica, present: LeaderEpoch, offset: int) -> dic
     return {"offset": offset, "leader_epoch": epoch_at([*partition.log.epochs, present], offset)}
 
 
-APIS = (Api("Fetch", range(4, 17), fetch, write=write_response), Api("ListOffsets", range(1, 10), list_offsets))
+APIS = (Api("Fetch", range(4, 17), fetch, write=write_response), Api("ListOffsets", range(1, 12), list_offsets))

@@ -276,6 +276,6 @@ APIS = (
     Api("AlterPartitionReassignments", range(2), alter_reassignments),
     Api("ListPartitionReassignments", range(1), list_reassignments),
     Api("DeleteRecords", range(3), delete_records),
-    Api("DescribeLogDirs", range(1, 5), describe_log_dirs),
-    Api("OffsetForLeaderEpoch", range(2, 5), offset_for_leader_epoch),
+    Api("DescribeLogDirs", range(6), describe_log_dirs),
+    Api("OffsetForLeaderEpoch", range(5), offset_for_leader_epoch),
 )

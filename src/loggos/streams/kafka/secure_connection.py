@@ -134,24 +134,24 @@ class SecureConnection(KafkaConnection):
     def _may_be_anonymous(self) -> bool:
         return self.mechanism is None and not self.access.is_enforced
 
-    def log_refusal(self, reason: str) -> None:
+    def log_refusal(self, reason: str, **fields: object) -> None:
         """Log why the client is not admitted."""
-        logger.warning("connection refused", {"client": self.host, "port": self.local_address[1], "why": reason})
+        logger.warning("connection refused", {"client": self.host, "port": self.local_address[1], **fields, "why": reason})
 
     # --- admission --------------------------------------------------------------------------------------------------------------
 
-    def accepts(self, key: int) -> bool:
-        """Return whether a client that has not signed in may send a request with the Kafka API key `key`.
+    def accepts(self, request: RawRequest) -> bool:
+        """Return whether a client that has not signed in may send this request.
 
         The requests that signing in needs are always allowed. Any other is allowed only if the client may be anonymous, and then
         admits it as such.
         """
-        if key in _BEFORE_SIGN_IN:
+        if request.key in _BEFORE_SIGN_IN:
             return True
         if self._may_be_anonymous():
             self.admit(self.access.anonymous)
             return True
-        self.log_refusal("it did not sign in: set security.protocol=SASL_SSL, with a user and its secret")
+        self.log_refusal("it did not sign in: set security.protocol=SASL_SSL, with a user and its secret", **request.log_fields())
         return False
 
     def begin_sasl(self, mechanism: Mechanism, *, uses_raw_tokens: bool) -> None:

@@ -68,7 +68,7 @@ class SecureKafkaServer(KafkaServer):
             if isinstance(request, RawToken):
                 self._spawner.spawn(self._answer_raw_token(request), "SaslAuthenticate")
                 return
-            if not connection.accepts(request.key):
+            if not connection.accepts(request):
                 raise FrameError(f"API {request.key} needs a client that has signed in")
         super().dispatch(request)
 

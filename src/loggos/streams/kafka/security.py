@@ -65,9 +65,9 @@ def sasl_authenticate(broker: Broker, request: Request) -> Response:
 APIS = (
     Api("SaslHandshake", range(2), sasl_handshake),
     Api("SaslAuthenticate", range(3), sasl_authenticate),
-    Api("DescribeAcls", range(1, 4), describe_acls),
-    Api("CreateAcls", range(1, 4), create_acls),
-    Api("DeleteAcls", range(1, 4), delete_acls),
+    Api("DescribeAcls", range(4), describe_acls),
+    Api("CreateAcls", range(4), create_acls),
+    Api("DeleteAcls", range(4), delete_acls),
     Api("DescribeUserScramCredentials", range(1), describe_users),
     Api("AlterUserScramCredentials", range(1), alter_users),
 )

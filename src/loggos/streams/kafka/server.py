@@ -18,6 +18,7 @@ from loggos.base.errors import FrameError, NotReadyError, OverloadedError
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import CONNECTIONS_MAX
 from loggos.node.metrics import Histogram
+from loggos.node.rejection_log import RejectionLogLimit
 from loggos.protocols.kafka.codec import after_tags, reader, writer
 from loggos.protocols.kafka.errors import Code
 from loggos.protocols.kafka.schema import Message, messages
@@ -84,6 +85,13 @@ class ServedApi:
         self.response: Message = messages()[api.name, "response"]
 
 
+def _why_unsupported(served: ServedApi | None) -> str:
+    if served is None:
+        return "this API is not supported: turn off the client's feature that needs it"
+    versions = served.api.versions
+    return f"only versions {versions[0]} to {versions[-1]} are supported: remove the client's api_version, or upgrade the client"
+
+
 class KafkaServer:
     """The server for Kafka's protocol: it decodes requests and calls their handlers, on at most `connections_max` connections."""
 
@@ -108,6 +116,7 @@ class KafkaServer:
         self.evicted_connections = 0
         self.durations = defaultdict[str, Histogram](Histogram)  # of requests, by API
         self.unanswered = Counter[str]()  # requests that ended their connection, by API
+        self._refusals = RejectionLogLimit()
         self._numbers = count(1)
         self._task_connections = TaskConnections(broker)
         self.budget = budget or MemoryBudget()
@@ -159,7 +168,7 @@ class KafkaServer:
         served = self._served.get(request.key)
         if served is None or request.version not in served.api.versions:
             if served is None or served.api.name != API_VERSIONS:
-                self.unanswered[served.api.name if served else "unknown"] += 1
+                self._record_refusal(served, request, _why_unsupported(served))
                 raise FrameError(f"API {request.key} is not supported in version {request.version}")
             self._respond(
                 served, request, 0, {"error_code": Code.UNSUPPORTED_VERSION, "api_keys": [self._advertised_versions(served)]}
@@ -167,8 +176,8 @@ class KafkaServer:
             return
         try:
             decoded = Request(self._decode(served, request), request.version, request.client, request.connection)
-        except FrameError:
-            self.unanswered[served.api.name] += 1
+        except FrameError as error:
+            self._record_refusal(served, request, f"it cannot be decoded: {error}")
             raise
         try:
             self._call_handler(served, request, decoded)
@@ -176,6 +185,12 @@ class KafkaServer:
             self._fail(served, request, error)
         if self._throttler.is_needed:
             self._throttler.charge_time(request, request.began_s)
+
+    def _record_refusal(self, served: ServedApi | None, request: RawRequest, reason: str) -> None:
+        """Count and log a request that ends its connection. The client will retry, so repeats are not logged."""
+        self.unanswered[served.api.name if served else "unknown"] += 1
+        if self._refusals.take(f"{request.key} {request.version} {request.connection.host}", request.began_s):
+            logger.warning("Kafka request refused", {**request.log_fields(), "why": reason})
 
     def _call_handler(self, served: ServedApi, request: RawRequest, decoded: Request) -> None:
         if served.is_async:  # the task calls the handler, because a shutdown may cancel it before it starts

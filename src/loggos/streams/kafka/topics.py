@@ -134,7 +134,7 @@ def named(broker: Broker, name: str | None, topic_id: bytes = b"") -> Topic:
 
 
 APIS = (
-    Api("CreateTopics", range(2, 8), create_topics),
+    Api("CreateTopics", range(8), create_topics),
     Api("CreatePartitions", range(4), create_partitions),
-    Api("DeleteTopics", range(1, 7), delete_topics),
+    Api("DeleteTopics", range(7), delete_topics),
 )

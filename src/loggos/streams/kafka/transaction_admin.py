@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from itertools import groupby
 from typing import Any
 
-from loggos.protocols.kafka.errors import Code
+from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.broker import Broker
 from loggos.streams.coordinator_lookup import coordinator_for
+from loggos.streams.groups.consumers.patterns import compile_pattern
 from loggos.streams.kafka.apis import Api, Request, Response
 from loggos.streams.topics.table_rows import Topic
 from loggos.streams.transactions.table_rows import TransactionState
@@ -54,19 +56,38 @@ def _producers(broker: Broker, topic: Topic | None, number: int) -> dict[str, An
     return {"partition_index": number, "error_code": Code.NONE, "active_producers": active}
 
 
-def list_transactions(broker: Broker, request: Request) -> Response:
+async def list_transactions(broker: Broker, request: Request) -> Response:
     """Handle ListTransactions. A broker lists only the ids that it coordinates, and clients query every broker."""
     states = request.message.state_filters
     producers = request.message.producer_id_filters
+    duration_ms = request.message.duration_filter
+    now_ms = broker.clock.wall_ms()
     found = []
     for row in broker.transactions.tables.ids:
         state = _NAMES[row.state]
         producer = row.identity.producer
         is_wanted = (not states or state in states) and (not producers or producer in producers)
-        if is_wanted and coordinator_for(row.name, broker.topics.brokers) == broker.node:
+        is_old_enough = duration_ms < 0 or now_ms - row.began_wall_ms > duration_ms  # as in Kafka, even if it has ended
+        if is_wanted and is_old_enough and coordinator_for(row.name, broker.topics.brokers) == broker.node:
             found.append({"transactional_id": row.name, "producer_id": producer, "transaction_state": state})
+    if pattern := request.message.transactional_id_pattern:
+        try:
+            found = await _matching(found, pattern)
+        except KafkaError as failure:
+            return {"error_code": failure.code}
     unknown = [state for state in states if state not in _NAMES.values()]
     return {"error_code": Code.NONE, "unknown_state_filters": unknown, "transaction_states": found}
+
+
+async def _matching(transactions: list[dict[str, Any]], pattern: str) -> list[dict[str, Any]]:
+    """Return the transactions whose whole id matches, and let other requests run meanwhile. Raises KafkaError."""
+    matches = compile_pattern(pattern)
+    found = []
+    for each in transactions:
+        if matches(each["transactional_id"]):
+            found.append(each)
+        await asyncio.sleep(0)
+    return found
 
 
 def describe_transactions(broker: Broker, request: Request) -> Response:
@@ -97,5 +118,5 @@ def _transaction(broker: Broker, name: str) -> dict[str, Any]:
 APIS = (
     Api("DescribeProducers", range(1), describe_producers),
     Api("DescribeTransactions", range(1), describe_transactions),
-    Api("ListTransactions", range(1), list_transactions),
+    Api("ListTransactions", range(3), list_transactions),
 )
