@@ -180,7 +180,7 @@ class S3Server:
             if route.handler is write_operations.post_object:
                 await self._open_form(call)
             else:
-                call.who = await self.authenticator.authenticate(call.request)
+                call.who = await self.authenticator.authenticate(call.request, call.bucket, call.host_bucket)
                 if call.request.method in ("PUT", "POST"):
                     call.body = _open_body(call, route)
             await self._check_addressing(call)
@@ -206,7 +206,7 @@ class S3Server:
         if unsigned := ", ".join([name for name in call.headers if name.startswith("x-amz-")]):
             raise access_denied(f"A form does not sign these headers: {unsigned:.200}. Send them as fields")
         form = await read_form(call.request)
-        call.who = await self.authenticator.authenticate_form(call.request, form.fields)
+        call.who = await self.authenticator.authenticate_form(call.request, form.fields, call.bucket)
         form.check_policy(call.bucket, self._clock.wall_ms() / 1000)
         call.key = form.fields["key"]
         call.headers = form.headers()

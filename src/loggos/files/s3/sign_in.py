@@ -125,14 +125,15 @@ class S3Authenticator:
         self._claimed_caller = lru_cache(1024)(self._check_claim)
         self._secret = lru_cache(1024)(self._unseal)
 
-    async def authenticate(self, request: HttpRequest) -> Requester:
-        """Return the sender of a request whose headers or URL are signed."""
-        signature = signatures.parse_request(request.method, request.target, request.headers, self._clock.wall_ms() / 1000)
-        return await self._admit(request, signature)
+    async def authenticate(self, request: HttpRequest, bucket: str = "", host_bucket: str = "") -> Requester:
+        """Return the sender of a request for `bucket` whose headers or URL are signed. The host name may name that bucket."""
+        now_s = self._clock.wall_ms() / 1000
+        signature = signatures.parse_request(request.method, request.target, request.headers, now_s, host_bucket)
+        return await self._admit(request, signature, bucket)
 
-    async def authenticate_form(self, request: HttpRequest, fields: Mapping[str, str]) -> Requester:
+    async def authenticate_form(self, request: HttpRequest, fields: Mapping[str, str], bucket: str = "") -> Requester:
         """Return the signer of a form's policy. The caller must check the fields, by lower-case name, against that policy."""
-        return await self._admit(request, signatures.parse_form(fields))
+        return await self._admit(request, signatures.parse_form(fields), bucket)
 
     def anyone(self, request: HttpRequest) -> Requester:
         """Return the sender of a public read. No grant restricts it, so the caller must apply the bucket's public rules."""
@@ -143,7 +144,7 @@ class S3Authenticator:
         """Forget a connection that has closed."""
         self.sessions.end(connection)
 
-    async def _admit(self, request: HttpRequest, signature: Signature) -> Requester:
+    async def _admit(self, request: HttpRequest, signature: Signature, bucket: str) -> Requester:
         connection = request.connection
         session = await self.sign_in(connection, signature)
         is_forwarded = "x-forwarded-for" in request.headers
@@ -152,7 +153,7 @@ class S3Authenticator:
         if session.caller is not None:
             secret = self._secret(self._keys[signature.key_id])
         elif is_forwarded:
-            secret = await self._verify_forwarded(request, signature)
+            secret = await self._verify_forwarded(bucket, signature)
         by = session.caller or self._claimed_caller(signature.key_id, signature.is_presigned, connection.peer, bool(secret))
         requester = Requester(self, connection, signature, session, by)
         requester.is_verified = bool(secret)
@@ -220,9 +221,8 @@ class S3Authenticator:
         assert self.access.secrets is not None
         return key.secret(self.access.secrets.sealing_keys())
 
-    async def _verify_forwarded(self, request: HttpRequest, signature: Signature) -> str:
+    async def _verify_forwarded(self, bucket: str, signature: Signature) -> str:
         """Return the secret with which a task of an unsecured cluster has signed a request for its own bucket."""
-        bucket = request.target.partition("?")[0][1:].partition("/")[0]
         if _CLAIMED_TASK.fullmatch(signature.key_id) and is_bucket_name(bucket):
             await self._files.read_barrier()
             node = self._files.machine.tree.resolve([bucket]).node
