@@ -58,7 +58,7 @@ async def test_a_form_outside_its_policy_stores_nothing(play):
         ({"fields": {"x-amz-meta-extra": "1"}}, "AccessDenied"),
         ({"fields": {"Content-Type": "image/png, text/html"}, "conditions": images}, "AccessDenied"),
         ({"fields": {"Content-Type": "image/\r\nA: b"}, "conditions": images}, "InvalidArgument"),
-        ({"fields": {"acl": "public-read"}, "conditions": [{"acl": "public-read"}]}, "NotImplemented"),
+        ({"fields": {"acl": "public-read-write"}, "conditions": [{"acl": "public-read-write"}]}, "NotImplemented"),
         ({"conditions": [["ends-with", "$key", "t"]]}, "InvalidPolicyDocument"),
         ({"headers": SHOP}, "AccessDenied"),
         ({"headers": {"x-amz-loggos-lock": "/lost", "x-amz-loggos-lock-token": "7"}}, "AccessDenied"),

@@ -153,7 +153,7 @@ async def test_without_security_a_name_is_accepted_from_trusted_addresses():
     assert not (await node.put("bob", on=Connection("10.1.2.3"))).is_verified
     assert "from 192.0.2.1" in await node.error("bob", on=Connection("192.0.2.1"))
     assert "through a proxy" in await node.error("bob", headers={"X-Forwarded-For": "127.0.0.1"})
-    assert "must be a user's name" in await node.error("b*b")
+    assert (await node.put("b*b")).by.user == "_b_b"
     assert "not secured" in await node.error()
     task = node.start()
     assert (await node.put(f"api~{task}")).by.token == -task
