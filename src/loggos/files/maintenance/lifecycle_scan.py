@@ -106,7 +106,7 @@ class _Scan:
     async def _objects(self, bucket: str, resume_after: str) -> AsyncIterator[list[Expire]]:
         files = self._files
         for prefix in self._state.lifecycle(bucket).prefixes():
-            after: str | None = resume_after
+            after: str | None = resume_after if prefix >= resume_after[: len(prefix)] else None
             while after is not None:
                 listing = Listing(files.machine, files.superuser, None, Query(bucket, prefix, "", after, BATCH_CHANGES_MAX))
                 page = None
@@ -117,8 +117,8 @@ class _Scan:
                     page = listing.advance()
                 yield [change for each in page.objects if (change := self._expiry_of(lifecycle, bucket, each.key))]
                 after = page.next_after
-                if after and files.env.loop.time() - self._recorded_s >= _RECORD_EVERY_S:
-                    await files.sender.send(RecordExpiryScan(self._agreed_ms, bucket, after))
+                if files.env.loop.time() - self._recorded_s >= _RECORD_EVERY_S:
+                    await files.sender.send(RecordExpiryScan(self._agreed_ms, bucket, after or prefix))
                     self._recorded_s = files.env.loop.time()
 
     def _expiry_of(self, lifecycle: Lifecycle, bucket: str, key: str) -> ExpireObject | None:
