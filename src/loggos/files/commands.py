@@ -19,6 +19,8 @@ from loggos.base.state_machine import Command
 from loggos.files.blocks.table_rows import AdminState
 from loggos.files.namespace.object_metadata import Headers, ObjectMetadata
 
+FLAT_KEYS_LEVEL: Final = 7  # the feature level from which the names of namespace/object_names.py are used
+
 
 class ChangeOrigin(NamedTuple):
     """Where and when a file system change was made: the sending node, its process's epoch, and the leader's wall-clock time."""
@@ -26,6 +28,7 @@ class ChangeOrigin(NamedTuple):
     node: int
     epoch: int
     now_ms: int
+    level: int = FLAT_KEYS_LEVEL  # the feature level by whose rules it is applied
 
 
 ChangeHandlers = dict[type[Command], Callable[[Any, ChangeOrigin], int]]

@@ -21,7 +21,7 @@ from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import RECONCILE_INTERVAL_MS
 from loggos.files.maintenance.compaction import evacuate
-from loggos.files.namespace import paths, traversal
+from loggos.files.namespace import object_names, paths, traversal
 from loggos.files.namespace.inodes import Directory, File, Inode, value_of
 from loggos.files.objects.erasure import ErasedFiles, abort_uploads, parts
 from loggos.files.service import FileService
@@ -124,7 +124,8 @@ class FileEraser:
         elif isinstance(node, Directory) and node.key in tree.directories:
             item = pattern[0]
             if isinstance(item, str):
-                children = [(item, tree.resolve([item], node.key).node)]
+                names = [item] if pattern[1:] else [item, item + object_names.OBJECT]  # It may have been a displaced S3 object.
+                children = [(name, tree.resolve([name], node.key).node) for name in names]
             else:
                 children = [each async for each in paced(traversal.children(tree, node)) if item.fullmatch(each[0])]
             for name, child in children:

@@ -1,7 +1,7 @@
 """Decides what one user's grants allow on paths. HDFS permissions are checked separately, and must allow the operation too.
 
 A path inside a snapshot has two names: its own, and the one that it has in the live tree. The grants on both apply, so a snapshot
-is no way around a deny.
+is no way around a deny. Neither is the reserved name of an S3 object: the denies on its plain path apply to it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from loggos.files.maintenance import trash
-from loggos.files.namespace import paths
+from loggos.files.namespace import object_names, paths
 from loggos.security.grants import Grant, Operation, Principal, ResourceType, user_subject
 
 
@@ -59,6 +59,8 @@ class PathGrants:
         """Yield the user's grants that apply to `path`: those on the path itself, and those on an ancestor's whole subtree."""
         for name in _names_of(path):
             yield from self._by_path.get(name, ())
+            if name.endswith(object_names.OBJECT):
+                yield from (grant for grant in self._by_path.get(object_names.plain_path(name), ()) if grant.is_deny)
             while name != "/":
                 name = paths.parent(name)
                 yield from (grant for grant in self._by_path.get(name, ()) if grant.is_prefix)
@@ -146,6 +148,7 @@ class PathGrants:
                     allowed.update(entry for grant in grants if not grant.is_deny)
                     if not deeper:
                         denied.update(entry for grant in grants if grant.is_deny and grant.applies_to(Operation.DESCRIBE))
+        denied |= {entry + object_names.OBJECT for entry in denied}
         if any(grant.is_prefix and not grant.is_deny for grant in self._covering(directory)):
             return ListingFilter(frozenset(denied), is_allowlist=False)
         return ListingFilter(frozenset(allowed - denied - {paths.SNAPSHOTS}), is_allowlist=True)

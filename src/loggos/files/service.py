@@ -18,6 +18,7 @@ from loggos.files.commands import Caller
 from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import CHANGE_TIMEOUT_MS, PACKS_OPEN_MAX, PART_BYTES_MIN, PIN_S_MAX
+from loggos.files.namespace import object_names
 from loggos.files.namespace.inodes import File
 from loggos.files.state_machine import LOCK_HOLDER, lock_lost
 from loggos.files.store.block_format import IoSizes
@@ -166,7 +167,8 @@ class FileService:
         if now is not None and all(node in block.holders for node in now.holders):
             advice = "bring those nodes back; `loggos fs fsck` lists all such files"
             raise FilesError(ErrorKind.BLOCK_MISSING, f"{missing.reason} file={path}: {advice}")
-        file = self.machine.snapshots.find(self.superuser, path)
-        if not isinstance(file, File) or (file.id, file.truncations) != (was.id, was.truncations):
-            raise FilesError(ErrorKind.RETRY, f"{path} was replaced, truncated or deleted while it was being read: open it again")
-        return file
+        for each in object_names.possible_paths(path):
+            file = self.machine.snapshots.find(self.superuser, each)
+            if isinstance(file, File) and (file.id, file.truncations) == (was.id, was.truncations):
+                return file
+        raise FilesError(ErrorKind.RETRY, f"{path} was replaced, truncated or deleted while it was being read: open it again")

@@ -37,6 +37,7 @@ from loggos.base.table import Record, Table
 from loggos.base.task_identity import task_ended_reason
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.commands import (
+    FLAT_KEYS_LEVEL,
     ChangeBatch,
     ChangeHandlers,
     ChangeOrigin,
@@ -147,6 +148,8 @@ class FilesStateMachine(TableStateMachine):
             AttributeOps(tree).handlers,
         ):
             self._change_handlers.update(handlers)
+        earlier = self.OBJECTS(blocks, tree, leases, snapshots, names, self.contents, has_flat_keys=False)
+        self._earlier_handlers = self._change_handlers | earlier.handlers | self.MULTIPART(ids, tree, earlier).handlers
         any_change: Any = Union[tuple(self._change_handlers)]  # noqa: UP007  # built from runtime values
         self._decode_change = msgspec.msgpack.Decoder(any_change).decode
         namespace_tables = tree.directories, tree.leaves, tree.deleted, leases.all, snapshots.snapshottable, snapshots.all
@@ -162,7 +165,8 @@ class FilesStateMachine(TableStateMachine):
             raise CommandRejectedError("this batch was applied before, or its sender is fenced")
         changes = [self._decode_change(change) for change in batch.changes]
         scan = self.expiry.last_scan()  # Under a leader whose clock is behind, objects would be old as soon as they are written.
-        origin = ChangeOrigin(batch.node, batch.epoch, max(stamps.wall_ms, scan.agreed_ms) if scan else stamps.wall_ms)
+        now_ms = max(stamps.wall_ms, scan.agreed_ms) if scan else stamps.wall_ms
+        origin = ChangeOrigin(batch.node, batch.epoch, now_ms, stamps.level)
         results: tuple[ChangeResult, ...] = ()
         for group_key, grouped in groupby(changes, batching_key):
             group = list(grouped)
@@ -183,7 +187,8 @@ class FilesStateMachine(TableStateMachine):
         try:
             if isinstance(change, UserChange):
                 self.check_lock(change.by.token)
-            return self._change_handlers[type(change)](change, origin)
+            handlers = self._change_handlers if origin.level >= FLAT_KEYS_LEVEL else self._earlier_handlers
+            return handlers[type(change)](change, origin)
         except FilesError as error:
             return error.kind, error.reason
 

@@ -24,6 +24,7 @@ class TinyTree(InodeTree):
 
 class Joined(FilesStateMachine):
     TREE = TinyTree
+    stamps = STAMPS
 
     def __init__(self):
         super().__init__()
@@ -34,7 +35,7 @@ class Joined(FilesStateMachine):
         """What its rule gave, or the kind of its refusal, which must have changed nothing."""
         before, receipt = [list(table) for table in self.tables[1:]], self.receipts[1]
         batch = ChangeBatch(1, receipt.epoch, receipt.done[1] + 1, (msgspec.Raw(change.encoded()),))
-        assert self.apply(1, STAMPS, batch.encoded(), True).is_done
+        assert self.apply(1, self.stamps, batch.encoded(), True).is_done
         if isinstance(result := self.receipts[1].results[0], int):
             return result
         assert [list(table) for table in self.tables[1:]] == before, change

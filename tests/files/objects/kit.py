@@ -5,10 +5,13 @@ from loggos.files.namespace import paths
 from loggos.files.namespace.object_metadata import ObjectMetadata
 from loggos.files.namespace.object_ops import UNCONDITIONAL
 from loggos.files.objects.listing import Listing, Query
-from tests.files.namespace.kit import NEW, SUPER, Joined
+from loggos.node.feature_levels import NEWEST_LEVEL
+from tests.files.namespace.kit import NEW, STAMPS, SUPER, Joined
 
 
 class WithBucket(Joined):
+    stamps = STAMPS._replace(level=NEWEST_LEVEL)
+
     def __init__(self):
         super().__init__()
         self.do(CreateBucket(SUPER, "/bucket"))

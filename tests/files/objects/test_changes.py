@@ -32,7 +32,7 @@ class WithUpload(WithBucket):
 
 
 @pytest.mark.parametrize(
-    "key", ["", "/a", "a//b", "a//", "./a", "a/..", "a\0", "\x85", "\udc80", ".snapshot/a", "é" * 128, "a/" * 100, "abcde" * 205]
+    "key", ["", ".loggos-empty/a", "./a", "a/..", "a\0", "\x85", "\udc80", ".snapshot/a", "é" * 128, "a/" * 100, "abcde" * 205]
 )
 def test_a_key_that_does_not_fit_the_tree_is_rejected(key):
     with pytest.raises(FilesError, match="The key"):
@@ -84,7 +84,11 @@ def test_pruning_stops_at_a_directory_that_a_user_has_set_up(change):
     machine.put("a/b/c/k")
     machine.do(change)
     machine.delete("a/b/c/k")
-    assert machine.keys() == ["a/"]
+    assert machine.node("a").children == 0
+    assert machine.keys() == machine.keys(delimiter="/") == (["a/"] if isinstance(change, c.PutObject) else [])
+    machine.put("a/")
+    machine.delete("a/")
+    assert machine.keys() == [] and (machine.node("a") is None) == isinstance(change, c.PutObject)
 
 
 def test_deleting_a_marker_keeps_its_children_and_a_snapshot_keeps_both():

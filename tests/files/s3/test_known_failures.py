@@ -99,13 +99,14 @@ async def test_a_key_never_hides_the_keys_below_it(play):
     """https://github.com/minio/minio/issues/15504"""
     for first, second in (("a", "a/b"), ("c/d", "c"), ("e", "e/")):
         await play.ok("PUT", f"/box/{first}")
-        assert (await play.s3("PUT", f"/box/{second}")).status == 409
         assert (await play.s3("HEAD", f"/box/{second}")).status == 404
-    assert (await play.ok("GET", "/box")).all("Key") == ["a", "c/d", "e"]
+        await play.ok("PUT", f"/box/{second}")
+    assert (await play.ok("GET", "/box")).all("Key") == ["a", "a/b", "c", "c/d", "e", "e/"]
 
 
 @s3_story()
-async def test_a_copy_to_the_same_name_with_a_slash_is_a_conflict(play):
+async def test_a_copy_to_the_same_name_with_a_slash_is_another_object(play):
     """https://github.com/versity/versitygw/issues/1021"""
-    await play.ok("PUT", "/box/k")
-    assert (await play.s3("PUT", "/box/k/", headers={"x-amz-copy-source": "/box/k"})).error == (409, "KeyConflict")
+    await play.ok("PUT", "/box/k", b"x")
+    await play.ok("PUT", "/box/k/", headers={"x-amz-copy-source": "/box/k"})
+    assert [(await play.ok("GET", path)).body for path in ("/box/k", "/box/k/")] == [b"x", b"x"]

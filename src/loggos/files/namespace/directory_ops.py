@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
-from loggos.files.commands import Caller, ChangeHandlers, ChangeOrigin, Delete, MakeDirectories, Rename, RenameMode
+from loggos.files.commands import (
+    FLAT_KEYS_LEVEL,
+    Caller,
+    ChangeHandlers,
+    ChangeOrigin,
+    Delete,
+    MakeDirectories,
+    Rename,
+    RenameMode,
+)
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.ids import UPLOADS, IdAllocator
-from loggos.files.namespace import acls, checks, paths
-from loggos.files.namespace.inodes import STICKY, Directory, Inode, usage
+from loggos.files.namespace import acls, checks, object_names, paths
+from loggos.files.namespace.inodes import STICKY, Directory, File, Inode, usage
 from loggos.files.namespace.leases import LeaseManager
 from loggos.files.namespace.object_metadata import IMPLICIT, with_xattr, xattr
 from loggos.files.namespace.snapshots import SnapshotManager
@@ -84,7 +93,15 @@ class DirectoryOps:
                 checks.check_access(change.by, resolved.node, change.path, checks.READ | checks.WRITE | checks.EXECUTE)
             self._snapshots.check_no_snapshots(change.path)
         self.remove(resolved, origin.now_ms)
+        self.reinstate_object(resolved.node, resolved.names, origin)
         return 1
+
+    def reinstate_object(self, gone: Inode, names: Sequence[str], origin: ChangeOrigin) -> None:
+        """If `gone` is a directory that displaced an S3 object, give that object the path `names`, which has become free."""
+        if isinstance(gone, Directory) and len(names) > 1 and origin.level >= FLAT_KEYS_LEVEL:
+            displaced = self._tree.resolve(object_names.displaced(names))
+            if isinstance(displaced.node, File):
+                self.move(displaced, self._tree.resolve(names), origin.now_ms)
 
     def remove(self, resolved: ResolvedPath, now_ms: int) -> None:
         """Remove an inode without any permission check, and end the leases at or below it."""
@@ -134,11 +151,16 @@ class DirectoryOps:
             self.remove(target, origin.now_ms)
             source = tree.resolve(source.names)
             target = tree.resolve(target.names)
-        tree.move(source, target, origin.now_ms)
-        self._path_changed(node, source.path, target.path)
+        self.move(source, target, origin.now_ms)
+        self.reinstate_object(node, source.names, origin)
+        return 1
+
+    def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:
+        """Move an inode and its leases to a free path, without any check."""
+        self._tree.move(source, target, now_ms)
+        self._path_changed(checks.require_inode(source), source.path, target.path)
         for listener in self.rename_listeners:
             listener(source.path, target.path)
-        return 1
 
     def _check_move(self, by: Caller, source: ResolvedPath, target: ResolvedPath) -> None:
         for resolved in (source, target):

@@ -125,7 +125,7 @@ class MultipartOps:
 
     def begin(self, change: BeginMultipart, origin: ChangeOrigin) -> int:
         """Start an upload, and return its number."""
-        self._objects.check_put(change.by, change.path, UNCONDITIONAL, 0)
+        self._objects.check_put(change.by, change.path, UNCONDITIONAL, 0, as_file=True)
         _, bucket, key = change.path.split("/", 2)
         uploads = self.resolve(bucket).node
         if isinstance(uploads, Directory) and uploads.children >= UPLOADS_MAX:
@@ -165,7 +165,7 @@ class MultipartOps:
         content = extents.coalesce(b"".join([part.extents for part in parts]))  # or each copy in parts would add extents
         check_extent_count(content, change.path)
         space = sum([part.length for part in parts]) * change.creation.replication
-        target = self._objects.check_put(change.by, change.path, change.condition, space)
+        target = self._objects.check_put(change.by, change.path, change.condition, space, as_file=True)
         self._objects.publish(change.by, target, change.creation, content, metadata, origin.now_ms)
         self.unlink(upload)
         return 0

@@ -14,7 +14,7 @@ from loggos.files.blocks import extents
 from loggos.files.commands import AbortMultipart
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.namespace import paths, traversal
+from loggos.files.namespace import object_names, paths, traversal
 from loggos.files.namespace.inodes import File
 from loggos.files.namespace.object_metadata import metadata_of
 from loggos.files.service import FileService
@@ -51,7 +51,11 @@ class ErasedFiles:
             ranges = self._ranges.get(block, ())
             if (at := bisect_left(ranges, (start + size, 0))) and ranges[at - 1][1] > start:
                 return True
-        return any(paths.is_within(source, self.path) for source in metadata_of(file).copied_from)
+        return any(_is_erased(source, self.path) for source in metadata_of(file).copied_from)
+
+
+def _is_erased(plain_path: str, erased: str) -> bool:
+    return any(paths.is_within(each, erased) for each in object_names.possible_paths(plain_path))
 
 
 def _uploads(machine: FilesStateMachine) -> Iterator[tuple[str, str, str]]:
@@ -66,7 +70,7 @@ async def abort_uploads(files: FileService, path: str) -> list[str]:
     problems = []
     async for _, upload, target in paced(_uploads(files.machine)):
         try:
-            if paths.is_within(target, path):
+            if _is_erased(object_names.tree_path(target), path):
                 await files.sender.submit(AbortMultipart(files.superuser, target, upload))
         except FilesError as error:
             verb = "ended during the erasure" if error.kind is ErrorKind.NO_UPLOAD else f"cannot be aborted: {error.reason}"

@@ -3,6 +3,8 @@
 The tree stores `é, a/, a.txt, z`, as HDFS lists them. S3 lists `a.txt, a/, z, é`: it compares unsigned bytes, and a directory's
 name counts with its slash. In both orders the names with a common stem are adjacent. So the directory is read like a trie: a stem
 whose entries fit in two leaves is sorted, and any other is split by its next byte, with one seek for each value of that byte.
+
+An entry with a reserved name (see object_names.py) is read at the place of its key. The empty name is a directory, so it is `/`.
 """
 
 from __future__ import annotations
@@ -12,10 +14,14 @@ from collections.abc import Callable, Iterator
 from os.path import commonprefix
 from typing import Final
 
+from loggos.files.namespace import object_names
 from loggos.files.namespace.inodes import Directory, from_stored_order, listing_key, to_stored_order
 from loggos.files.namespace.tree import InodeTree
 
 _HIGHEST: Final = b"\xff"  # the stored form of DEL, which no name contains
+_RESERVED: Final = to_stored_order(object_names.STEM.encode())
+_OBJECT: Final = object_names.OBJECT.encode()
+_EMPTY: Final = object_names.EMPTY.encode()
 
 Item = tuple[bytes, bytes]  # a listing key with its directory entry, or a stem with b""
 
@@ -43,17 +49,43 @@ def _expand(tree: InodeTree, directory: Directory, stem: bytes) -> list[Item]:
     first = bisect_right(directory.bounds, stem)
     last = bisect_right(directory.bounds, stem + _HIGHEST)
     if last - first < 2:
-        return [(listing_key(entry), entry) for at in range(first, last + 1) for entry in _in_leaf(tree, directory, at, stem)]
+        entries = [entry for at in range(first, last + 1) for entry in _in_leaf(tree, directory, at, stem)]
+        if _RESERVED not in b"".join(entries):
+            return [(listing_key(entry), entry) for entry in entries]
+        keyed = [(_key_of(tree, directory, entry), entry) for entry in entries]
+        return [item for item in keyed if item[0].startswith(from_stored_order(stem))]
+    items = [] if stem else entries_named(tree, directory, b"")
     entry = _seek(tree, directory, stem)
     final = (_in_leaf(tree, directory, last, stem) or _in_leaf(tree, directory, last - 1, stem))[-1]
     stem = commonprefix([entry[: entry.index(0)], final]) or b""  # noqa: RUF071  # these are not paths
-    items = []
     while entry and entry.startswith(stem):
         branch = entry[: len(stem) + 1]
         is_whole_name = branch[-1] == 0
-        items.append((listing_key(entry), entry) if is_whole_name else (from_stored_order(branch), b""))
+        items += entries_named(tree, directory, from_stored_order(stem)) if is_whole_name else [(from_stored_order(branch), b"")]
         entry = _seek(tree, directory, branch + _HIGHEST)
     return items
+
+
+def entries_named(tree: InodeTree, directory: Directory, name: bytes) -> list[Item]:
+    """Return the children whose listing key is `name`, with or without a slash."""
+    entries = [_find(tree, directory, each) for each in (name or _EMPTY, name + _OBJECT)]
+    keyed = [(_key_of(tree, directory, entry), entry) for entry in entries if entry]
+    return [item for item in keyed if item[0].removesuffix(b"/") == name]
+
+
+def _key_of(tree: InodeTree, directory: Directory, entry: bytes) -> bytes:
+    """Return the listing key of an entry whose name may be reserved."""
+    key = listing_key(entry)
+    plain = key.removesuffix(_OBJECT)
+    if plain != key and (sibling := _find(tree, directory, plain)) and listing_key(sibling).endswith(b"/"):
+        return plain
+    return b"/" if key == _EMPTY + b"/" else key
+
+
+def _find(tree: InodeTree, directory: Directory, name: bytes) -> bytes:
+    prefix = to_stored_order(name) + b"\0"
+    entry = _seek(tree, directory, prefix)
+    return entry if entry.startswith(prefix) else b""
 
 
 def _in_leaf(tree: InodeTree, directory: Directory, position: int, stem: bytes) -> tuple[bytes, ...]:

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 
 from loggos.files.commands import Caller
 from loggos.files.limits import LISTING_ENTRIES, LISTING_HIDDEN_MAX, SLICE_ITEMS
-from loggos.files.namespace import acls, checks
-from loggos.files.namespace.inodes import Directory, Inode
+from loggos.files.namespace import acls, checks, object_names, paths
+from loggos.files.namespace.inodes import Directory, File, Inode, name_prefix
 from loggos.files.objects import keys
-from loggos.files.objects.key_order import entries_in_key_order
+from loggos.files.objects.key_order import entries_in_key_order, entries_named
 from loggos.files.objects.store import ObjectInfo, ObjectStore
 from loggos.files.path_grants import ListingFilter, PathGrants
 from loggos.files.state_machine import FilesStateMachine
@@ -25,6 +25,8 @@ from loggos.files.state_machine import FilesStateMachine
 _LIST: Final = checks.READ | checks.EXECUTE
 _SHOW_ALL: Final = ListingFilter(frozenset(), is_allowlist=False)
 _HIGHEST: Final = b"\xff"  # above every byte of UTF-8
+_CONTENT: Final = name_prefix(object_names.OBJECT)
+_CONTENT_SUFFIX: Final = f"/{object_names.OBJECT}"
 
 
 class Page(NamedTuple):
@@ -92,7 +94,7 @@ class Listing:
             steps -= 1
             self._floor = key.encode() + b"\0"
             group = common_prefix(key, prefix, delimiter)
-            if not self._is_shown(key, node, group):
+            if (shown := self._shown(key, node, group)) is None:
                 self._hidden += 1
                 # Continuing after a key inside a common prefix would skip that prefix.
                 if self._hidden >= LISTING_HIDDEN_MAX and not group:
@@ -105,13 +107,30 @@ class Listing:
                 self._prefixes.append(group)
                 self._floor = group.encode() + _HIGHEST
             else:
-                self._objects.append(ObjectInfo(bucket, key, node))
+                self._objects.append(ObjectInfo(bucket, key, shown))
         return Page(self._objects, self._prefixes, None) if steps else None
 
-    def _is_shown(self, key: str, node: Inode, group: str) -> bool:
-        if _is_temporary(key):
-            return False
-        return (bool(group) and isinstance(node, Directory)) or self._state.is_object(node)
+    def _shown(self, key: str, node: Inode, group: str) -> Inode | None:
+        """Return the inode for which the key or its common prefix `group` is listed, or None.
+
+        A directory without files proves no common prefix, so the listing goes on to search it for a marker.
+        """
+        if object_names.STEM in key and (_is_temporary(key) or self._is_content(key)):
+            return None
+        if isinstance(node, Directory) and node.files:
+            if group:
+                return node
+            leaf = self._tree.leaf_of(node, _CONTENT)
+            if leaf is not None and isinstance(content := self._tree.find_in_leaf(leaf, _CONTENT), File) and self._may_list(node):
+                node = content
+        return node if self._state.is_object(node) else None
+
+    def _is_content(self, key: str) -> bool:
+        """Return whether this names the file of a key that ends with a slash, which is listed with its directory."""
+        return key.endswith(_CONTENT_SUFFIX) and self._state.resolve(self._by, f"/{self._query.bucket}/{key}").node is None
+
+    def _may_list(self, directory: Inode) -> bool:
+        return self._by.is_super or acls.allows(directory, self._by, _LIST)
 
     def _candidates(self) -> Iterator[tuple[str, Inode]]:
         """Yield the key and inode of each file and directory that has the prefix and is not below the floor."""
@@ -120,10 +139,11 @@ class Listing:
         base = parent + slash
         if (base and keys.key_problem(base)) or keys.has_illegal_character(stem):
             return
-        path = f"/{bucket}/{base}"[:-1]
+        path = object_names.tree_path(f"/{bucket}/{base}")
         if self._grants is not None and not self._grants.may_see(path):
             return
-        if isinstance(directory := self._state.resolve(self._by, path).node, Directory):
+        self._state.resolve(self._by, f"/{bucket}/{base}")  # checks the bucket and the ancestors' permissions
+        if isinstance(directory := self._tree.resolve(paths.split(path)).node, Directory):
             checks.check_access(self._by, directory, path, _LIST)
             if not stem and base.encode() >= self._floor:
                 yield base, directory
@@ -135,18 +155,20 @@ class Listing:
             if key >= self._floor:
                 yield key.decode(), node
             is_open = isinstance(node, Directory) and key + _HIGHEST > self._floor and not _is_temporary(name.decode())
-            if is_open and (self._by.is_super or acls.allows(node, self._by, _LIST)):
+            if is_open and self._may_list(node):
                 assert isinstance(node, Directory)
                 yield from self._below(node, key, b"")
 
     def _children(self, directory: Directory, base: bytes, stem: bytes) -> Iterable[tuple[bytes, Inode]]:
         """Return the children that the caller's grants show, in order. Those that they hide cost no more than the grants do."""
         tree = self._tree
-        shown = _SHOW_ALL if self._grants is None else self._grants.listing_filter(f"/{self._query.bucket}/{base.decode()}"[:-1])
+        shown = _SHOW_ALL
+        if self._grants is not None:
+            shown = self._grants.listing_filter(object_names.tree_path(f"/{self._query.bucket}/{base.decode()}"))
+        names = shown.names | {""} if object_names.EMPTY in shown.names else shown.names
         if shown.is_allowlist:
-            found = [(name.encode(), tree.resolve([name], directory.key).node) for name in shown.names]
-            named = [(name, node) for name, node in found if node is not None and name.startswith(stem)]
-            return sorted([(name + b"/" if isinstance(node, Directory) else name, node) for name, node in named])
+            found = sorted([item for name in names for item in entries_named(tree, directory, name.encode())])
+            return [(name, tree.inode_of(entry)) for name, entry in found if name.startswith(stem)]
 
         def floor() -> bytes:
             if self._floor.startswith(base):
@@ -154,7 +176,7 @@ class Listing:
             return b"" if self._floor < base else _HIGHEST
 
         entries = entries_in_key_order(tree, directory, stem, floor)
-        return ((name, tree.inode_of(entry)) for name, entry in entries if name.decode().removesuffix("/") not in shown.names)
+        return ((name, tree.inode_of(entry)) for name, entry in entries if name.decode().removesuffix("/") not in names)
 
 
 def _is_temporary(key: str) -> bool:

@@ -15,7 +15,7 @@ from loggos.files.commands import AbortMultipart, BeginMultipart, Caller, Comple
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import LISTING_ENTRIES, PARTS_MAX, REREPLICATION_WAIT_MS
-from loggos.files.namespace import checks, multipart_ops, traversal
+from loggos.files.namespace import checks, multipart_ops, object_names, traversal
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.namespace.inodes import Inode
 from loggos.files.namespace.multipart_ops import UploadInfo as UploadInfo
@@ -23,7 +23,7 @@ from loggos.files.namespace.object_metadata import Digests, Headers, ObjectMetad
 from loggos.files.namespace.object_ops import UNCONDITIONAL
 from loggos.files.objects import keys
 from loggos.files.objects.listing import common_prefix
-from loggos.files.objects.store import Copied, ObjectInfo, ObjectStore, check_fits_key, check_headers
+from loggos.files.objects.store import Copied, ObjectInfo, ObjectStore, check_headers
 from loggos.files.objects.writing import Body, ObjectWriter, check_current
 from loggos.files.path_grants import PathGrants
 
@@ -73,8 +73,9 @@ class MultipartUploads:
     ) -> str:
         """Start an upload and return its id."""
         check_headers(headers)
-        check_fits_key(key, 1)
-        change = BeginMultipart(by, keys.new_key_path(bucket, key), headers, algorithm, checksum_type)
+        path = keys.new_key_path(bucket, key)
+        self._store.check_storable(path, 1)
+        change = BeginMultipart(by, path, headers, algorithm, checksum_type)
         return multipart_ops.upload_id(await self._store.submit(change))
 
     async def find(self, by: Caller, bucket: str, key: str, upload_id: str) -> UploadInfo:
@@ -230,4 +231,4 @@ class MultipartUploads:
             checks.check_access(by, self._files.machine.objects.resolve(by, path).directories[-1], path, checks.READ)
         except FilesError:
             return False
-        return grants is None or grants.may_see(path)
+        return grants is None or grants.may_see(object_names.tree_path(path))

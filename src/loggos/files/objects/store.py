@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from loggos.files.commands import (
+    FLAT_KEYS_LEVEL,
     OBJECTS_LEVEL,
     Caller,
     Condition,
@@ -23,8 +24,8 @@ from loggos.files.commands import (
 )
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
-from loggos.files.limits import CORS_BYTES_MAX, OBJECT_HEADERS_BYTES_MAX
-from loggos.files.namespace import checks, traversal
+from loggos.files.limits import CORS_BYTES_MAX, OBJECT_HEADERS_BYTES_MAX, SLICE_ITEMS
+from loggos.files.namespace import checks, object_names, traversal
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.namespace.inodes import Directory, File, Inode
 from loggos.files.namespace.object_metadata import Digests, Headers, ObjectMetadata, Part
@@ -53,12 +54,12 @@ class Copied(NamedTuple):
 class ObjectInfo:
     """One version of an object. For a directory marker, `file` is an empty stand-in."""
 
-    __slots__ = ("_metadata", "algorithm", "checksum", "etag", "file", "key", "modified_ms", "owner", "path", "size")
+    __slots__ = ("_key_path", "_metadata", "algorithm", "checksum", "etag", "file", "key", "modified_ms", "owner", "size")
 
     def __init__(self, bucket: str, key: str, node: Inode) -> None:
         self._metadata = metadata = stored.metadata_of(node)
         self.key = key
-        self.path = f"/{bucket}/{key}".removesuffix("/")
+        self._key_path = f"/{bucket}/{key}"
         self.file = node if isinstance(node, File) else File(node.id, node.owner, node.group, node.mode, 0, 0, 1, 1)
         self.size = self.file.length
         self.modified_ms = node.modified_ms
@@ -66,6 +67,11 @@ class ObjectInfo:
         self.etag = metadata.etag or stored.etag_of(node)
         self.algorithm = metadata.algorithm
         self.checksum = metadata.checksum
+
+    @property
+    def path(self) -> str:
+        """The object's plain path. Its file is at one of `object_names.possible_paths`."""
+        return object_names.tree_path(self._key_path)
 
     @property
     def stored_headers(self) -> Headers:
@@ -89,7 +95,8 @@ class ObjectInfo:
 
     def copy_source(self, start: int, end: int) -> CopySource | None:
         """Return the reference by which a log command copies a range of this version, or None for a directory marker."""
-        return None if self.key.endswith("/") else CopySource(self.path, stored.version_of(self.file), start, end)
+        is_marker = self.key.endswith("/") and not self.size
+        return None if is_marker else CopySource(self._key_path, stored.version_of(self.file), start, end)
 
     def copy_metadata(self, headers: Headers, digests: Digests | None) -> ObjectMetadata:
         """Return the metadata of a copy. It has this object's ETag, and also its checksum unless `digests` is given."""
@@ -104,12 +111,6 @@ def check_headers(headers: Headers) -> None:
     if len(stored.encode(headers)) > OBJECT_HEADERS_BYTES_MAX:
         reason = f"The object's metadata has more than {OBJECT_HEADERS_BYTES_MAX} bytes: store it in the content"
         raise FilesError(ErrorKind.LARGE_METADATA, reason)
-
-
-def check_fits_key(key: str, size: int) -> None:
-    """Raise FilesError if the key is a directory marker's and the size is not 0."""
-    if size and key.endswith("/"):
-        raise FilesError(ErrorKind.PATH, f"The key {key!r} names a directory, which has no content: remove the final slash")
 
 
 class ObjectStore:
@@ -127,6 +128,12 @@ class ObjectStore:
             raise FilesError(ErrorKind.RETRY, f"Writing through S3 needs feature level {OBJECTS_LEVEL}: upgrade all nodes")
         self.files.machine.check_lock(by.token)
 
+    def check_storable(self, path: str, size: int) -> None:
+        """Raise FilesError if an object of this size at `/BUCKET/KEY` needs a reserved name that some node does not know."""
+        if ("//" in path or (size and path.endswith("/"))) and self.files.context.log.level < FLAT_KEYS_LEVEL:
+            reason = f"a leading slash, `//`, or content under a final slash needs feature level {FLAT_KEYS_LEVEL}"
+            raise FilesError(ErrorKind.PATH, f"Cannot create {path}, because {reason}: upgrade all nodes")
+
     async def submit(self, change: UserChange) -> int:
         """Send a change through the replicated log, and return its result."""
         await check_current(self.files, lambda: self.check_writable(change.by))
@@ -140,12 +147,32 @@ class ObjectStore:
 
     async def create_bucket(self, by: Caller, bucket: str) -> None:
         """Create a bucket, which must not exist."""
-        await self.submit(CreateBucket(by, keys.bucket_path(bucket)))
+        await self.submit(CreateBucket(by, keys.bucket_path(bucket, is_new=True)))
 
     async def delete_bucket(self, by: Caller, bucket: str, grants: PathGrants | None) -> None:
         """Delete an empty bucket, and abort its multipart uploads."""
         path = keys.bucket_path(bucket)
-        await self.submit(DeleteBucket(by, path, with_directories=grants is None or grants.allows_tree(Operation.DELETE, path)))
+        with_directories = grants is None or grants.allows_tree(Operation.DELETE, path)
+        top = await self.bucket(by, bucket)
+        if with_directories and not top.files and top.folders > SLICE_ITEMS and self.files.context.log.level >= FLAT_KEYS_LEVEL:
+            await self._delete_directories(by, path, top)
+        await self.submit(DeleteBucket(by, path, with_directories))
+
+    async def _delete_directories(self, by: Caller, bucket_path: str, top: Directory) -> None:
+        """Delete a bucket's directories, children first, if nothing else keeps the bucket from being deleted."""
+        self.files.machine.snapshots.check_no_snapshots(bucket_path)
+        found = []
+        async for path, node in paced(traversal.descendants(self._tree, bucket_path, top)):
+            checks.check_parent_write(by, checks.resolve_for_write(self._tree, by, path))
+            if node is not top:
+                if self._objects.is_object(node):
+                    return
+                found.append(path)
+        while found:
+            batch = [DeleteBucket(by, found.pop()) for _ in range(min(len(found), SLICE_ITEMS))]
+            for future in [self.files.sender.send(change, waits_forever=False) for change in batch]:
+                if not isinstance(result := await future, int):
+                    raise FilesError(*result)
 
     async def bucket(self, by: Caller, bucket: str) -> Directory:
         """Return the directory of a bucket, which must exist."""
@@ -180,7 +207,7 @@ class ObjectStore:
         path = keys.key_path(bucket, key)
         await self.files.read_barrier()
         if (node := self._objects.object_at(self._objects.resolve(by, path), path)) is None:
-            raise no_such_key(path)
+            raise no_such_key(repr(f"/{bucket}/{key[:200]}") if keys.key_problem(key) else path)
         checks.check_access(by, node, path, checks.READ)
         return ObjectInfo(bucket, key, node)
 
@@ -200,11 +227,11 @@ class ObjectStore:
 
         def check(size: int) -> None:
             self.check_writable(by)
-            check_fits_key(key, size)
+            self.check_storable(path, size)
             self._objects.check_put(by, path, condition, size * self.creation.replication)
 
         def describe(size: int) -> PutObject:
-            check_fits_key(key, size)
+            self.check_storable(path, size)
             found = digests()
             metadata = ObjectMetadata(found.md5 or self.unique_etag(), headers, found.algorithm, found.checksum)
             return PutObject(by, path, self.creation, condition, metadata, b"")
@@ -224,7 +251,7 @@ class ObjectStore:
         """Create an object that shares the blocks of `source`, and so its replication factor. `source` must still be current."""
         path = keys.new_key_path(bucket, key)
         check_headers(headers)
-        check_fits_key(key, source.size)
+        self.check_storable(path, source.size)
         shared = source.copy_source(0, source.size)
         creation = CreateOptions(self.creation.mode, source.file.replication, source.file.block_size) if shared else self.creation
         metadata = source.copy_metadata(headers, digests)

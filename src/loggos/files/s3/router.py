@@ -244,7 +244,8 @@ class S3Server:
 
 
 async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
-    path = object_path(call.bucket, call.key) if call.key else bucket_path(call.bucket) if call.bucket else "/"
+    is_new = route.name == "CreateBucket"
+    path = object_path(call.bucket, call.key) if call.key else bucket_path(call.bucket, is_new) if call.bucket else "/"
     cannot_overwrite = route.rights == WRITES and call.headers.get("if-none-match") == "*"
     if cannot_overwrite:
         await call.who.require(route.name, path, Operation.CREATE)
