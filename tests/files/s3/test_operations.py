@@ -139,6 +139,33 @@ def test_signed_chunks_are_stored_only_as_they_were_signed(cluster, s3, has_trai
     assert read(s3, name) == b"".join(chunks)
 
 
+@pytest.mark.parametrize("version", ["s3v4", "s3"])
+def test_a_bucket_in_the_host_name_has_signed_urls_forms_and_cors(cluster, s3, version):
+    bucket = f"hosted-{version}"
+    endpoint = cluster.nodes[0]["s3"].replace("127.0.0.1", "localhost")
+    origin = endpoint.replace("//", f"//{bucket}.")
+    key = key_of(cluster, bucket, (Operation.ALL, "/"))
+    signer = boto_client(endpoint, *key, signature_version=version, s3={"addressing_style": "virtual"})
+    headers = {"Host": origin.removeprefix("https://"), "Origin": "https://site.test"}
+
+    def presigned(method, operation, **parameters):
+        url = signer.generate_presigned_url(operation, {"Bucket": bucket, **parameters})
+        return send(cluster, method, url.removeprefix(origin), headers=headers)
+
+    assert presigned("PUT", "create_bucket").status_code == 200
+    by_path = boto_client(cluster.nodes[0]["s3"], *key, cluster.ca_file, signature_version=version)
+    rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}
+    by_path.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
+    by_path.close()
+    fields = signer.generate_presigned_post(bucket, "box/a b")["fields"]
+    posted = send(cluster, "POST", "/", headers=headers, data=fields, files={"file": b"text"})
+    assert posted.headers["Location"] == f"{origin}/box/a%20b"
+    reply = presigned("GET", "get_object", Key="box/a b")
+    assert (reply.content, reply.headers["Access-Control-Allow-Origin"]) == (b"text", "*")
+    headers["Host"] = "box.localhost"
+    assert "SignatureDoesNotMatch" in presigned("GET", "get_object", Key="large").text
+
+
 def test_each_operation_needs_its_right(cluster, s3):
     def admitted(key):
         for name, route in ROUTES.items():

@@ -1,10 +1,9 @@
 """Ranges, conditions, headers, and what S3 requests are rejected."""
 
 import asyncio
+from hashlib import md5
+from urllib.parse import quote, quote_plus
 
-from botocore.loaders import Loader
-
-from loggos.files.s3.router import ROUTES
 from tests.files.s3.kit import s3_story
 from tests.files.s3.test_bodies import crc32
 from tests.files.test_http import statuses
@@ -69,14 +68,11 @@ async def test_headers_are_stored_and_overridden_but_never_injected(play):
 @s3_story()
 async def test_what_is_left_out_gets_501_and_changes_nothing(play):
     await play.ok("PUT", "/box/k?x-id=PutObject", b"kept", {"x-amz-acl": "private", "x-amz-storage-class": "STANDARD"})
-    for method in ("GET", "PUT", "POST", "DELETE"):
-        for target in ("/box?policy", "/box?lifecycle", "/box/k?acl", "/box?tagging", "/box/k?versionId=3", "/box/k?future"):
-            assert (await play.s3(method, target)).error == (501, "NotImplemented"), (method, target)
-    for name in ("acl", "storage-class", "server-side-encryption", "tagging", "write-offset-bytes", "checksum-xxhash3", "future"):
+    for method in ("GET", "PUT", "DELETE"):
+        assert (await play.s3(method, "/box/k?versionId=3")).error == (400, "InvalidArgument")
+    for name in ("server-side-encryption", "object-lock-mode", "write-offset-bytes", "checksum-xxhash3", "loggos-lok"):
         assert (await play.s3("PUT", "/box/k", headers={f"x-amz-{name}": "other"})).status == 501
         assert (await play.s3("PUT", f"/box/k?x-amz-{name}=other")).status == 501
-    assert (await play.s3("PUT", "/box/k?tagging")).status == 501
-    assert (await play.s3("PUT", "/box?versioning")).status == 501
     assert (await play.s3("PUT", "/box/k?partNumber=1")).status == 501
     assert (await play.s3("DELETE", "/box/k", headers={"If-Unmodified-Since": PAST})).status == 501
     assert (await play.s3("POST", "/box?delete", b"<Delete><Object><Key>k</Key><Size>1</Size></Object></Delete>")).status == 501
@@ -119,23 +115,64 @@ async def test_ranges_at_the_end_of_an_object(play):
 
 
 @s3_story()
-async def test_only_a_download_ignores_what_a_page_adds_to_its_link(play):
-    await play.ok("PUT", "/box/k", b"kept")
-    for query in ("v=2", "_=17&utm_source=mail", "1700000000"):
-        assert (await play.ok("GET", f"/box/k?{query}")).body == b"kept"
-        await play.ok("HEAD", f"/box/k?{query}")
-        for method, path in (("PUT", "/box/k"), ("DELETE", "/box/k"), ("GET", "/box")):
-            assert (await play.s3(method, f"{path}?{query}")).status == 501
+async def test_harmless_parameters_and_headers_are_ignored(play):
+    harmless = {"x-amz-future": "1", "x-amz-storage-class": "STANDARD_IA", "x-amz-meta-encryption": "own"}
+    for query in ("v=2", "_=17&utm_source=mail", "1700000000", "metadata=true", "x-amz-future=1", "versionId=null"):
+        await play.ok("DELETE", f"/box/k?{query}")
+        await play.ok("PUT", f"/box/k?{query}", b"kept", harmless)
+        assert (await play.ok("GET", f"/box/k?{query}&download&session=1&location=2")).body == b"kept"
+        assert (await play.ok("GET", f"/box?list-type=2&{query}")).all("StorageClass") == ["STANDARD"]
     # Signature Version 2 signs the last of these like the override that it spells, so ignoring it would remove that override.
-    for query in ("acl=1", "retention=1", "part=1", "partnumber=1", "x-amz-future=1", "response-content-disposition%3Da%3Bb=c"):
+    for query in ("torrent=1", "partnumber=1", "response-content-disposition%3Da%3Bb=c"):
         assert (await play.s3("GET", f"/box/k?{query}")).status == 501, query
 
 
 @s3_story()
-async def test_no_other_operation_of_s3_is_taken_for_a_supported_one(play):
-    supported = {route.name for route in ROUTES.values()}
-    for name, operation in Loader().load_service_model("s3", "service-2")["operations"].items():
-        target = operation["http"]["requestUri"].replace("{Bucket}", "box").replace("{Key+}", "k")
-        if name not in supported and target.startswith("/box"):
-            for spelling in (target, f"{target}=1"):
-                assert (await play.s3(operation["http"]["method"], spelling)).status == 501, name
+async def test_an_expected_bucket_owner_is_checked(play):
+    await play.ok("PUT", "/box/k")
+    for name in ("x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"):
+        for owner, status in (("root", 200), ("other", 403)):
+            assert (await play.s3("PUT", "/box/copy", headers={"x-amz-copy-source": "box/k", name: owner})).status == status
+
+
+@s3_story()
+async def test_a_checksum_in_a_url_is_verified_unless_it_is_that_of_an_empty_body(play):
+    def target(content):
+        return f"/box/k?x-amz-sdk-checksum-algorithm=CRC32&x-amz-checksum-crc32={quote_plus(crc32(content))}"
+
+    for signed in (b"", b"text"):
+        assert (await play.ok("PUT", target(signed), b"text")).headers["x-amz-checksum-crc32"] == crc32(b"text")
+    assert (await play.s3("PUT", target(b"other"), b"text")).error == (400, "BadDigest")
+    assert (await play.s3("PUT", target(b""), b"text", {"x-amz-checksum-crc32": crc32(b"")})).error == (400, "BadDigest")
+
+
+@s3_story()
+async def test_a_copy_source_is_decoded_once_and_a_plus_is_a_space(play):
+    keys = ("a b", "a+b", "a%20b", "a", "a?b", "a?versionId=1", "é/日本", "c++", "5%")
+    for key in keys:
+        await play.ok("PUT", f"/box/{quote(key)}", key.encode())
+    sources = [(key, encode(f"/box/{key}")) for key in keys for encode in (quote, quote_plus)]
+    sources += [(key, f"box/{key}{version}") for key in ("a b", "a?b", "c++", "5%") for version in ("", "?versionId=null")]
+    for key, source in sources:
+        await play.ok("PUT", "/box/copy", headers={"x-amz-copy-source": source})
+        assert await play.get("/box/copy") == key.encode(), source
+    for source in ("box", "box/a?versionId=1"):
+        assert (await play.s3("PUT", "/box/copy", headers={"x-amz-copy-source": source})).error == (400, "InvalidArgument")
+
+
+@s3_story()
+async def test_the_etags_of_multipart_uploads_come_from_md5(play):
+    await play.ok("PUT", "/box/whole", b"text")
+    await play.ok("PUT", "/box/longer", b"a text.")
+    digest = md5(b"text")
+    for headers in (
+        {},
+        {"x-amz-copy-source": "box/whole"},
+        {"x-amz-copy-source": "box/k"},
+        {"x-amz-copy-source": "box/longer", "x-amz-copy-source-range": "bytes=2-5"},
+    ):
+        target = "/box/k?uploadId=" + (await play.ok("POST", "/box/k?uploads")).all("UploadId")[0]
+        await play.ok("PUT", f"{target}&partNumber=1", b"" if headers else b"text", headers)
+        part = f"<Part><PartNumber>1</PartNumber><ETag>{digest.hexdigest()}</ETag></Part>"
+        await play.ok("POST", target, f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
+        assert (await play.ok("HEAD", "/box/k")).headers["etag"] == f'"{md5(digest.digest()).hexdigest()}-1"'

@@ -20,6 +20,7 @@ CREDENTIALS = Credentials("KEY", "secret", "loggos-lock:7:/a%20b")
 SIGNERS = {
     "header": auth.S3SigV4Auth(CREDENTIALS, "s3", "eu-nowhere-9"),
     "url": auth.S3SigV4QueryAuth(CREDENTIALS, "s3", "auto", expires=7200),
+    "v2 header": auth.HmacV1Auth(CREDENTIALS),
     "v2": auth.HmacV1QueryAuth(CREDENTIALS, expires=7200),
 }
 each_signer = pytest.mark.parametrize("signer", SIGNERS)
@@ -97,7 +98,10 @@ def test_clock_skew_and_expiry():
     ("signer", "before", "after", "code"),
     [
         ("header", "Authorization", "Other", "AccessDenied"),
-        ("header", "AWS4-HMAC-SHA256", "AWS", "InvalidRequest"),
+        ("header", "AWS4-HMAC-SHA256", "AWS3", "InvalidRequest"),
+        ("v2 header", "KEY:", "KEY", "InvalidArgument"),
+        ("v2 header", "Date:", "Day:", "AccessDenied"),
+        ("v2 header", "Date:", "x-amz-date: 20100101T000000Z\r\nDate:", "RequestTimeTooSkewed"),
         ("header", "X-Amz-Content-SHA256", "Other", "InvalidRequest"),
         ("header", "/s3/", "/sts/", "AuthorizationHeaderMalformed"),
         ("header", "KEY/2", "KEY/1", "AuthorizationHeaderMalformed"),

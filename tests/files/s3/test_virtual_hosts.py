@@ -58,11 +58,11 @@ def test_a_configured_name_is_path_style_although_a_bucket_has_that_name():
 
 
 @s3_story()
-async def test_every_operation_with_a_bucket_in_the_host_name_is_rejected_and_changes_nothing(play):
+async def test_every_operation_with_a_bucket_in_an_unknown_host_name_is_rejected_and_changes_nothing(play):
     for bucket in ("/staging", "/empty"):
         await play.ok("PUT", bucket)
     await play.ok("PUT", "/box/key", b"original")
-    virtual = {"Host": "staging.localhost:9870"}
+    virtual = {"Host": "staging.node.internal:9870"}
     for route in ROUTES:
         method, target, headers = example_request(route, "box")
         _, slash, rest = target[1:].partition("/")
@@ -86,7 +86,26 @@ async def test_path_style_works_under_a_name_that_is_no_bucket(play):
     for host in ("store.localhost", "store.internal", "box.internal", "box.node.internal", "10.1.2.3:80"):
         await play.ok("PUT", "/box/key", host.encode(), {"Host": host})
         assert (await play.ok("GET", "/box/key", headers={"Host": host})).body == host.encode()
-        assert (await play.s3("GET", "/box?policy", headers={"Host": host})).error == (501, "NotImplemented")
+        assert (await play.s3("GET", "/box?session", headers={"Host": host})).error == (501, "NotImplemented")
+    assert "box" in (await play.ok("GET", "/", headers={"Host": "store.localhost"})).all("Name")
+
+
+@s3_story()
+async def test_a_bucket_below_a_name_of_the_cluster_is_served(play):
+    virtual = {"Host": "staging.localhost:9870"}
+    assert (await play.s3("GET", "/?list-type=2", headers=virtual)).error == (404, "NoSuchBucket")
+    assert (await play.s3("PUT", "/key", b"", virtual | {"x-amz-sdk-checksum-algorithm": "CRC32"})).error == (404, "NoSuchBucket")
+    await play.ok("PUT", "/", headers=virtual)
+    keys = ["box/key", "key", "staging/key", "webhdfs/v1/key"]
+    for key in keys:
+        await play.ok("PUT", f"/{key}", key.encode(), virtual)
+        assert (await play.ok("GET", f"/{key}", headers=virtual)).body == await play.get(f"/staging/{key}") == key.encode()
+    assert (await play.ok("GET", "/", headers=virtual)).all("Key") == keys
+    unsigned = virtual | {"Authorization": None}
+    assert b"FileStatus" in (await play.ok("GET", "/webhdfs/v1/?op=GETFILESTATUS&user.name=root", headers=unsigned)).body
+    # Via is not signed, so it must not move a request to another bucket.
+    assert (await play.s3("PUT", "/box/key", b"", virtual | {"Via": "1.1 loggos"})).error == (400, "InvalidRequest")
+    assert not (await play.ok("GET", "/box")).all("Key")
 
 
 @s3_story()

@@ -99,5 +99,5 @@ ROUTES: Routes = {
     "PUT /bucket/key?legal-hold": Route("PutObjectLegalHold", partial(_turn_off, "LegalHold"), _WRITE),
     "GET /bucket/key?annotation": Route("ListObjectAnnotations", _annotations, _READ),
     "DELETE /bucket/key?annotation": Route("DeleteObjectAnnotation", _delete, _WRITE),
-    "POST /bucket/key?restore": Route("RestoreObject", _not_archived, _READ),
+    "POST /bucket/key?restore": Route("RestoreObject", _not_archived, _WRITE),
 }
