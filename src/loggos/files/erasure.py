@@ -67,8 +67,10 @@ def _trash_pattern(names: Sequence[str]) -> _Pattern:
     """Return one name or regular expression per path component, to match the trash's copies of the path made of `names`.
 
     Each name may be followed by a timestamp in milliseconds, which Hadoop appends if the name is already taken in the trash.
+    It may also be the name of a displaced S3 object.
     """
-    return names if _is_in_trash(names) else (*_TRASH, *[re.compile(re.escape(name) + r"(?:[0-9]{13})?") for name in names])
+    suffixes = f"(?:{re.escape(object_names.OBJECT)})?(?:[0-9]{{13}})?"
+    return names if _is_in_trash(names) else (*_TRASH, *[re.compile(re.escape(name) + suffixes) for name in names])
 
 
 def _gaps(used: Sequence[int], length: int) -> Iterator[tuple[int, int]]:

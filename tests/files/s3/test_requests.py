@@ -82,10 +82,8 @@ async def test_what_is_left_out_gets_501_and_changes_nothing(play):
 @s3_story()
 async def test_a_key_that_does_not_fit_the_tree_is_rejected(play):
     await play.ok("PUT", "/box/a/b")
-    for key in ("/a", "x//y", "x/../y", "%2E", "%00", "%FF", "x" * 256, ".snapshot/x", "dir/"):
+    for key in ("x/../y", "%2E", "%00", "%FF", "x" * 256, ".snapshot/x", "a.loggos-object", ".loggos-empty/a"):
         assert (await play.s3("PUT", f"/box/{key}", b"x")).status == 400, key
-    for key in ("a", "a/b/c"):
-        assert (await play.s3("PUT", f"/box/{key}", b"x")).status == 409
     for target in ("//k", "/box%2Fa/k", "/../k"):
         assert (await play.s3("PUT", target, b"x")).status in (400, 404)
     assert (await play.ok("GET", "/box")).all("Key") == ["a/b"]

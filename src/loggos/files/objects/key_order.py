@@ -10,7 +10,7 @@ An entry with a reserved name (see object_names.py) is read at the place of its 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from os.path import commonprefix
 from typing import Final
 
@@ -46,14 +46,13 @@ def entries_in_key_order(tree: InodeTree, directory: Directory, stem: bytes, flo
 
 def _expand(tree: InodeTree, directory: Directory, stem: bytes) -> list[Item]:
     """Return the entries that start with the stored bytes `stem` if they are few, and otherwise the longer stems among them."""
+    if not stem and not directory.bounds:
+        return _keyed(tree, directory, tree.leaves[directory.leaves[0]].entries, stem)
     first = bisect_right(directory.bounds, stem)
     last = bisect_right(directory.bounds, stem + _HIGHEST)
     if last - first < 2:
         entries = [entry for at in range(first, last + 1) for entry in _in_leaf(tree, directory, at, stem)]
-        if _RESERVED not in b"".join(entries):
-            return [(listing_key(entry), entry) for entry in entries]
-        keyed = [(_key_of(tree, directory, entry), entry) for entry in entries]
-        return [item for item in keyed if item[0].startswith(from_stored_order(stem))]
+        return _keyed(tree, directory, entries, stem)
     items = [] if stem else entries_named(tree, directory, b"")
     entry = _seek(tree, directory, stem)
     final = (_in_leaf(tree, directory, last, stem) or _in_leaf(tree, directory, last - 1, stem))[-1]
@@ -64,6 +63,14 @@ def _expand(tree: InodeTree, directory: Directory, stem: bytes) -> list[Item]:
         items += entries_named(tree, directory, from_stored_order(stem)) if is_whole_name else [(from_stored_order(branch), b"")]
         entry = _seek(tree, directory, branch + _HIGHEST)
     return items
+
+
+def _keyed(tree: InodeTree, directory: Directory, entries: Sequence[bytes], stem: bytes) -> list[Item]:
+    """Return the listing keys of entries whose names start with `stem`, except for the keys that do not."""
+    if b"".join(entries).find(_RESERVED) < 0:
+        return [(listing_key(entry), entry) for entry in entries]
+    keyed = [(_key_of(tree, directory, entry), entry) for entry in entries]
+    return [item for item in keyed if item[0].startswith(from_stored_order(stem))]
 
 
 def entries_named(tree: InodeTree, directory: Directory, name: bytes) -> list[Item]:
