@@ -92,6 +92,12 @@ def test_every_http_port_accepts_only_the_listed_public_names(configured):
         assert http(port, path, Host="node.example.org", **browser)[0] == http(port, path)[0]
 
 
+def test_s3_accepts_buckets_below_the_listed_names(configured):
+    link = "/key?AWSAccessKeyId=alice&Signature=unchecked&Expires=99999999999"
+    assert "NoSuchBucket" in http(configured.nodes[1].webhdfs, link, Host="absent.node.example.org")[1]
+    assert "Unknown host name" in http(configured.nodes[1].webhdfs, link, Host="absent.other.example.org")[1]
+
+
 def test_the_front_page_links_to_the_console_url(configured):
     assert "https://console.example.org/orders" in http(configured.nodes[1].http, "/")[1]
 

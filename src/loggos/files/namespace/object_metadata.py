@@ -50,12 +50,11 @@ Headers = tuple[tuple[str, str], ...]
 
 
 class Digests(NamedTuple):
-    """The digests that were computed of an upload. `md5` and `sha256` are hexadecimal, and `checksum` is as S3 sends it."""
+    """The digests that were computed of an upload. `md5` is hexadecimal, and `checksum` is as S3 sends it."""
 
     md5: str = ""
     algorithm: str = ""
     checksum: str = ""
-    sha256: str = ""
 
 
 class Part(NamedTuple):

@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
 from loggos.base.polling import poll_until
 from loggos.files.blocks import extents
 from loggos.files.commands import AbortMultipart, BeginMultipart, Caller, CompleteMultipart, Condition, PutPart
@@ -27,8 +25,7 @@ from loggos.files.objects.store import Copied, ObjectInfo, ObjectStore, check_he
 from loggos.files.objects.writing import Body, ObjectWriter, check_current
 from loggos.files.path_grants import PathGrants
 
-_PART_ETAG: Final = re.compile(r"[0-9a-f]{32}(-1)?")
-_NO_DIGESTS: Final = Digests()
+_PART_ETAG: Final = re.compile(r"[0-9a-f]{32}(-1)?")  # Before 0.21.0, a part could have an opaque ETag.
 
 
 class PartInfo(NamedTuple):
@@ -86,7 +83,7 @@ class MultipartUploads:
     async def put_part(
         self, by: Caller, bucket: str, key: str, upload_id: str, number: int, source: Body, digests: Callable[[], Digests]
     ) -> str:
-        """Store a part and return its ETag. `digests` is called after the last byte, and may raise to store nothing."""
+        """Store a part and return its MD5. `digests` is called after the last byte, and may raise to store nothing."""
         path = keys.key_path(bucket, key)
         creation = self._store.creation
         _check_number(number)
@@ -97,10 +94,8 @@ class MultipartUploads:
 
         def describe(size: int) -> PutPart:
             found = digests()
-            # A request that timed out may be applied after its retry. Equal ETags keep the client's list of parts valid.
-            identity = found.sha256 or found.checksum or self._store.unique_etag()
-            etag = found.md5 or stored.opaque_etag(upload_id, number, size, identity)
-            return PutPart(by, path, upload_id, number, creation, ObjectMetadata(etag, (), found.algorithm, found.checksum), b"")
+            metadata = ObjectMetadata(found.md5, (), found.algorithm, found.checksum)
+            return PutPart(by, path, upload_id, number, creation, metadata, b"")
 
         return await ObjectWriter(self._files, creation, check, describe).write(source)
 
@@ -114,17 +109,16 @@ class MultipartUploads:
         source: ObjectInfo,
         start: int,
         end: int,
-        digests: Digests = _NO_DIGESTS,
+        digests: Digests,
     ) -> Copied:
         """Create a part that shares the bytes of `source` from `start` up to `end`. `source` must still be current."""
         _check_number(number)
         if not 0 <= start <= end <= source.size:
             raise FilesError(ErrorKind.ARGUMENT, f"The range to copy is outside the {source.size} bytes of {source.path}")
-        etag = digests.md5 or stored.opaque_etag(stored.version_of(source.file), start, end)
-        metadata = replace(source.copy_metadata((), digests), etag=etag)
+        metadata = source.copy_metadata((), digests)
         shared = source.copy_source(start, end)
         change = PutPart(by, keys.key_path(bucket, key), upload_id, number, self._store.creation, metadata, b"", shared)
-        copied = Copied(etag, await self._store.submit(change))
+        copied = Copied(metadata.etag, await self._store.submit(change))
         if source.file.replication < change.creation.replication:
             await self._wait_for_replicas(extents.subrange(source.file.extents, start, end), change.creation.replication)
         return copied

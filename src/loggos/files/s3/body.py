@@ -74,7 +74,7 @@ class Body:
         assert self._has_ended
         md5 = self._hashes["MD5"].digest().hex() if "MD5" in self._hashes else ""
         checksum = checksums.encode(self._hashes[self.algorithm]) if self.algorithm else ""
-        return Digests(md5, self.algorithm, checksum, self._sha256)
+        return Digests(md5, self.algorithm, checksum)
 
     def receipt(self, etag: str) -> str:
         """Return the headers of the response to an upload of this body."""
