@@ -2,8 +2,10 @@
 
 from msgspec.structs import replace
 
+from loggos.files.commands import DeleteObject
 from loggos.files.namespace.multipart_ops import MultipartOps
 from loggos.files.namespace.object_ops import UNCONDITIONAL, ObjectOps
+from tests.files.objects.settings_run import ShortDays
 from tests.files.simulation.kit import SmallFiles, SmallMachine, SmallService
 
 
@@ -59,4 +61,31 @@ class ReadsLocalState(SmallFiles):
             pass
 
 
+class ExpiryTrustsTheScan(ShortDays):
+    RULES = ("rescued",)
+
+    class MACHINE(ShortDays.MACHINE):
+        class EXPIRY(ShortDays.MACHINE.EXPIRY):
+            def expire_object(self, change, origin):
+                return self._objects.delete(DeleteObject(self.lifecycle(change.bucket).by, change.path, UNCONDITIONAL), origin)
+
+
+class PublicReadsUseLocalRules(ShortDays):
+    RULES = ("private",)
+
+    class SERVICE(ShortDays.SERVICE):
+        async def read_barrier(self):
+            pass
+
+
+class ObjectsTakeAnyLeadersTime(ShortDays):
+    RULES = ("early",)
+
+    class MACHINE(ShortDays.MACHINE):
+        class EXPIRY(ShortDays.MACHINE.EXPIRY):
+            def last_scan(self):
+                return None
+
+
+PLANTED_IN_SETTINGS = ShortDays.__subclasses__()
 PLANTED = [kind for kind in SmallFiles.__subclasses__() if kind.__module__ == __name__]

@@ -20,6 +20,9 @@ from tests.reserved_ports import reserved_base
 pytestmark = pytest.mark.process
 LARGE = random.Random(1).randbytes(9 << 20)
 TIMED = "day:1/12:30.txt"
+NOT_PATHS = ["marked/x", "marked/x/", "marked/x//y"]
+RULES = [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 1}}]
+TAGS = [{"Key": "team", "Value": "web"}]
 CORS = [{"AllowedMethods": ["GET"], "AllowedOrigins": ["https://example.com"]}]
 
 
@@ -39,8 +42,13 @@ def site(tmp_path_factory):
         s3.create_bucket(Bucket="box")
         s3.put_bucket_cors(Bucket="box", CORSConfiguration={"CORSRules": CORS})
         s3.put_object(Bucket="box", Key=TIMED, Body=b"text", ContentType="text/plain", Metadata={"by": "me"})
+        s3.put_bucket_lifecycle_configuration(Bucket="box", LifecycleConfiguration={"Rules": RULES})
+        s3.put_bucket_tagging(Bucket="box", Tagging={"TagSet": TAGS})
+        s3.put_object_tagging(Bucket="box", Key=TIMED, Tagging={"TagSet": TAGS})
         s3.put_object(Bucket="box", Key="marked/")
         s3.upload_fileobj(io.BytesIO(LARGE), "box", "marked/large")
+        for key in NOT_PATHS:
+            s3.put_object(Bucket="box", Key=key, Body=key.encode())
         s3.copy_object(Bucket="box", Key="copy", CopySource=f"box/{TIMED}")
         site.upload = {"Bucket": "box", "Key": "unfinished"}
         site.upload["UploadId"] = s3.create_multipart_upload(**site.upload)["UploadId"]
@@ -52,12 +60,14 @@ def site(tmp_path_factory):
 
 def described(s3, bucket):
     assert s3.get_bucket_cors(Bucket=bucket)["CORSRules"] == CORS
+    assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == RULES
+    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == s3.get_object_tagging(Bucket=bucket, Key="copy")["TagSet"] == TAGS
     assert s3.head_object(Bucket=bucket, Key="marked/large", PartNumber=2)["ContentLength"] == 1 << 20
     found = {}
     for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]:
         response = s3.get_object(Bucket=bucket, Key=entry["Key"])
         found[entry["Key"]] = response | {"Body": hash(response["Body"].read()), "ResponseMetadata": None}
-    assert list(found) == ["copy", TIMED, "marked/", "marked/large"]
+    assert list(found) == ["copy", TIMED, "marked/", "marked/large", *NOT_PATHS]
     return found
 
 

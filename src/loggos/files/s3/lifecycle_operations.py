@@ -11,7 +11,6 @@ from xml.etree.ElementTree import Element, SubElement
 from msgspec.structs import replace
 
 from loggos.files.context import paced
-from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.namespace.lifecycle import DAY_MS, Lifecycle, Rule, decode_lifecycle
@@ -140,10 +139,7 @@ async def _read(call: S3Call) -> Lifecycle:
 
 async def put(call: S3Call) -> HttpResponse:
     """PutBucketLifecycleConfiguration: replace the rules, and start to apply them."""
-    path = keys.bucket_path(call.bucket)
-    if call.who.grants is not None and not call.who.grants.allows_tree(Operation.DELETE, path):
-        needs = f"needs the right DELETE on everything in {path} to set lifecycle rules"
-        raise FilesError(ErrorKind.ACCESS_DENIED, f"Permission denied: user={call.who.by.user} {needs}: ask an administrator")
+    await call.who.require_tree("PutBucketLifecycleConfiguration", keys.bucket_path(call.bucket), Operation.DELETE)
     lifecycle = await _read(call)
     await settings.set_bucket_setting(call.store, call.who.by, call.bucket, stored.LIFECYCLE, stored.encode(lifecycle))
     call.store.files.expiry_requested.set()
@@ -178,6 +174,6 @@ def expiration_header(call: S3Call) -> str:
 ANNOUNCING: Final = frozenset({"GetObject", "HeadObject", "PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"})
 ROUTES: Routes = {
     "GET /bucket?lifecycle": Route("GetBucketLifecycleConfiguration", get),
-    "PUT /bucket?lifecycle": Route("PutBucketLifecycleConfiguration", put, (Operation.ALTER, Operation.DELETE), (_MINIMUM_SIZE,)),
+    "PUT /bucket?lifecycle": Route("PutBucketLifecycleConfiguration", put, (Operation.ALTER,), (_MINIMUM_SIZE,)),
     "DELETE /bucket?lifecycle": Route("DeleteBucketLifecycle", delete, (Operation.ALTER,)),
 }
