@@ -326,7 +326,7 @@ def test_the_variable_does_not_take_user_commands_from_the_node(cluster, closed,
     with shell(tmp_path), named("node", cluster, load_profile(cluster.profile), closed), kit.variables(LOGGOS_CLUSTER=closed):
         for line in ("user ls", "grants", "secure status", "members token"):
             assert run(line)[0] == 0, line
-        assert run("members ls")[0] == 3
+        assert run("members ls")[0] == run("grants --public")[0] == 3
 
 
 def test_a_job_is_looked_for_where_it_ran(cluster, other, closed, tmp_path):

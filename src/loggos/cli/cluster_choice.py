@@ -53,8 +53,9 @@ def cluster_of_command(context: Any) -> Iterator[None]:
         return
     is_needed = "always_connects" in rules or bool(_URL_IN_CLUSTER.search(urls))
     may_imply = is_needed or not (has_other_server or "runs_locally" in rules)
-    target = _choose(values["cluster"] if is_typed else None, may_imply, "prefers_profile" in rules)
-    if "prefers_profile" in rules and target.source is Source.VARIABLE and (target.profile or "--secrets" in flags):
+    prefers_profile = "prefers_profile" in rules and not flags.get("--public")  # which needs no profile
+    target = _choose(values["cluster"] if is_typed else None, may_imply, prefers_profile)
+    if prefers_profile and target.source is Source.VARIABLE and (target.profile or "--secrets" in flags):
         target = Target(credentials=target.credentials)  # as released: this machine's node, or that of --secrets
     if "finds_jobs" in rules and target.source in (Source.PROFILE, Source.NODE):
         target = _target_of_job(values.get("id"), target)

@@ -1,4 +1,4 @@
-"""The keys bucket and bucket_url, and the variables that follow from them."""
+"""The keys bucket, bucket_url and bucket_public, and the variables that follow from them."""
 
 from pathlib import Path
 
@@ -30,6 +30,10 @@ def test_the_url_is_stored_as_a_browser_sends_it():
             for url in ("a.org", "http://a/b", "http://*", "http://a:65536")
         ],
         ('bucket_url = "http://a.org"', "has no bucket"),
+        ("bucket_public = true", "has no bucket"),
+        *[(f'bucket = "pics"\nbucket_public = {value}', "write true") for value in ('"false"', '[""]', "[1]")],
+        *[(f'bucket = "pics"\nbucket_public = ["{each}"]', "literal start") for each in ("/a", "a/*", "a/../", "a//")],
+        (f'bucket = "pics"\nbucket_public = {list(map(str, range(33)))}', "at most 32"),
     ],
 )
 def test_mistakes_are_rejected(lines, reason):

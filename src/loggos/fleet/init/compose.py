@@ -90,6 +90,7 @@ def _add_variables(draft: Draft, root: Project, project: Project) -> None:
     storage.add_storage(
         draft, root, project, declared_variables(project, root) | variables, examples | read_examples(project, ".env")
     )
+    uploads.add_aliases(draft, project)
     settings.add_settings(draft, project, variables, examples)
     for part in [each for each in (project, root) if each.has(".env")][:1]:
         command = f"loggos secret import {shlex.quote(str(part.folder / '.env'))} --app {draft.name}"

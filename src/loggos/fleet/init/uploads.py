@@ -27,6 +27,7 @@ _STOCK: Final = {  # its classes, with the options that they set
     **{name: Expressions() for name in ("S3Storage", "S3Boto3Storage", "S3BotoStorage")},
     **{name: Expressions(querystring_auth=ast.Constant(False)) for name in ("S3StaticStorage", "S3ManifestStaticStorage")},
 }
+_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_STORAGE_BUCKET_NAME")
 _WAGTAIL_FOLDERS: Final = ("avatar_images/", "images/", "original_images/")
 _SERVE_DOCUMENTS: Final = '\nWAGTAILDOCS_SERVE_METHOD = "serve_view"\n'
 
@@ -37,7 +38,7 @@ def add_bucket(draft: Draft, project: Project) -> None:
         return
     bucket = f"{draft.name.lower().replace('_', '-')}-uploads"
     draft.put("defaults", "bucket", bucket, "sets the AWS_* variables; remove it to keep another S3 server")
-    draft.provided |= {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_STORAGE_BUCKET_NAME"}
+    draft.provided |= set(_VARIABLES)
     storages = list(_storages(project))
     if not any(map(_is_unsigned, storages)):
         advice = "For links that browsers can open, add bucket_url; unsigned ones also need bucket_public"
@@ -52,6 +53,13 @@ def add_bucket(draft: Draft, project: Project) -> None:
         draft.warnings.append(f"The project writes unsigned links, so bucket_public lets anyone read {what} in {bucket}.")
     if any(each.get("custom_domain") for each in storages):
         draft.warnings.append(f"Links go to the storage's custom domain. Unset it, or make it lead to {url}/{bucket}.")
+
+
+def add_aliases(draft: Draft, project: Project) -> None:
+    """Pass the bucket's variables on under the names of cookiecutter-django. Only a workload with `uses` expands them."""
+    for name in _VARIABLES if draft.get("defaults", "bucket") and draft.get("defaults", "uses") else ():
+        if project.mentions(rf"\bDJANGO_{name}\b"):
+            draft.add_variable(f"DJANGO_{name}", f"${{{name}}}")
 
 
 def _public_prefixes(draft: Draft, project: Project, storages: list[Storage]) -> list[str]:
@@ -73,7 +81,7 @@ def _public_prefixes(draft: Draft, project: Project, storages: list[Storage]) ->
 
 
 def _is_unsigned(storage: Storage) -> bool:
-    if storage["is_private"] or storage.get("cloudfront_key"):
+    if storage["is_private"] or "cloudfront_key" in storage:
         return False
     is_off = str(storage.get("querystring_auth")).lower() in ("false", "0")
     return is_off or bool(storage.get("custom_domain")) or storage.get("default_acl") == "public-read"

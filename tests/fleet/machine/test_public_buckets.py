@@ -1,0 +1,125 @@
+"""A bucket is public for exactly as long as a workload asks for it, and only a user with the right can ask."""
+
+import pytest
+from msgspec.structs import replace
+
+from loggos.files.commands import Delete, MakeDirectories, Rename
+from loggos.files.objects.public import exposures
+from loggos.fleet.applications import Deploy, StopApplication
+from loggos.fleet.buckets import CREATOR
+from loggos.fleet.commands import Apply, Stop
+from loggos.node.api import ApiError
+from loggos.operations.workloads.public_buckets import PublicBuckets
+from loggos.security.grants import Grant, Operation, Principal, ResourceType
+from tests.files.namespace.kit import STAMPS, SUPER, Joined
+from tests.fleet.api.test_lent_rights import call
+from tests.fleet.machine.test_releases import Shop, shop
+from tests.fleet.machine.world import service
+
+PREVIEW = service("a-preview-b.web", application="a-preview-b", bucket="a-preview-b.pics", bucket_public=("",))
+
+
+class Site(Shop):
+    def __init__(self):
+        super().__init__()
+        self.level = 7
+        self.files = Joined()
+        self.files.do(MakeDirectories(SUPER, "/pics"))
+
+    def public(self, bucket="pics"):
+        """Let a leader that remembers nothing reconcile, and return the public patterns."""
+        buckets = PublicBuckets(self.machine, self.files.public)
+        changed = [table.keys() for table in buckets.tables]
+        for command in buckets.plan(changed, 0)[0]:
+            assert self.files.apply(1, STAMPS, command.encoded(), True).is_done
+        assert buckets.plan(changed, 0)[0] == []
+        directory = self.files.public.directory(bucket)
+        return directory and [each.pattern for each in exposures(bucket, directory)]
+
+    def publish(self, version, *prefixes, **settings):
+        self.settle(Deploy(tuple(replace(each, bucket="pics", bucket_public=prefixes) for each in shop(version, **settings))))
+
+
+def sharing(name, *prefixes):
+    return service(name, bucket="pics", bucket_public=prefixes)
+
+
+def user(*published):
+    grants = [(ResourceType.FLEET, "*", Operation.WRITE, False), (ResourceType.FILE, "/pics", Operation.ALL, True)]
+    grants += [(ResourceType.FILE, path, Operation.PUBLISH, True) for path in published]
+    return Principal("al", (), tuple(Grant("user:al", *each[:3], is_prefix=each[3]) for each in grants))
+
+
+def test_the_prefixes_of_workloads_add_up():
+    site = Site()
+    site.settle(Apply((sharing("a", "a/", "both/"), sharing("b", "both/"), sharing("c"))))
+    assert site.public() == ["a/*", "both/*"]
+    site.do(Stop("a", True))
+    assert site.public() == ["both/*"]
+    site.do(Apply((sharing("b"),)))
+    assert site.public() == site.files.public.buckets() == []
+
+
+def test_it_follows_releases_that_fail_or_are_reverted():
+    site = Site()
+    site.publish(1, "a/")
+    site.publish(2, "b/", release="serve")
+    assert site.public() == ["a/*", "b/*"]
+    site.end_command(1)
+    assert site.public() == ["a/*"]
+    site.publish(3, "")
+    assert site.public() == ["*"]
+    site.revert(1)
+    site.settle(StopApplication("shop", False))
+    assert site.public() == ["a/*"]
+    site.do(StopApplication("shop", True))
+    assert site.public() == []
+
+
+def test_it_belongs_to_the_name_and_not_to_the_directory():
+    site = Site()
+    site.do(Apply((sharing("a", ""),)))
+    assert site.public() == ["*"]
+    site.files.do(Delete(SUPER, "/pics", True))
+    site.files.do(MakeDirectories(SUPER, "/pics"))
+    assert site.public() == ["*"]
+    site.files.do(Rename(SUPER, "/pics", "/trash"))
+    site.do(Stop("a", True))
+    assert site.public("trash") == []
+    site.files.do(Rename(SUPER, "/trash", "/pics"))
+    assert site.public() == []
+
+
+def test_a_preview_publishes_only_a_bucket_that_was_created_for_it():
+    site = Site()
+    site.files.do(MakeDirectories(SUPER, f"/{PREVIEW.bucket}"))
+    site.settle(Deploy((PREVIEW,)))
+    assert site.public(PREVIEW.bucket) == []
+    site.files.tree.update(site.files.tree.resolve([PREVIEW.bucket]), xattrs=((CREATOR, b"a-preview-b a-preview-b.pics"),))
+    assert site.public(PREVIEW.bucket) == ["*"]
+
+
+@pytest.mark.parametrize("spec", [sharing("a", ""), PREVIEW])
+def test_applying_needs_the_right_to_publish(spec):
+    for lacking in user(), user("/other"), user("/pics/part"):
+        with pytest.raises(ApiError, match="loggos grant al files /pics --op publish"):
+            call(Site(), lacking, "fleet.apply", specs=[spec])
+    assert not call(Site(), user("/pics"), "fleet.apply", specs=[spec]).refusals
+
+
+def test_so_does_reverting_but_not_making_private():
+    site = Site()
+    call(site, user("/pics"), "fleet.apply", specs=[sharing("a", "")])
+    call(site, user(), "fleet.apply", specs=[sharing("a")])
+    site.publish(1, "")
+    site.publish(2)
+    for route, arguments in ("fleet.revert", {"name": "a", "revision": 1}), ("app.revert", {"application": "shop"}):
+        with pytest.raises(ApiError, match="may not publish"):
+            call(site, user(), route, **arguments)
+
+
+def test_a_cluster_with_an_older_node_refuses_the_key():
+    site = Site()
+    site.level = 6
+    (refusal,) = call(site, user("/pics"), "fleet.apply", specs=[sharing("a", "")]).refusals
+    assert refusal.key == "bucket_public" and "level 7" in refusal.reason
