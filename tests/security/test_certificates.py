@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.node.config import NodeConfig
-from loggos.operations.runtime.access import certificate_hosts
+from loggos.operations.runtime.access import bucket_hosts, certificate_hosts
 from loggos.security.certificates import create_authority, expiry_s, issue_certificate
 from loggos.security.secrets_directory import SecretsDirectory
 from loggos.security.tls_contexts import NodeContexts, OperatorCertificate, client_context
@@ -88,6 +88,12 @@ def test_a_node_that_was_switched_off_for_months_starts_with_a_valid_certificate
         Node(secrets, offset_s=-200 * DAY_S).serve_client()
     started = Node(SecretsDirectory(secrets.path))  # no other node is running
     assert started.serve_client() and Node(secrets).accept(started)
+
+
+def test_a_certificate_covers_the_buckets_below_a_configured_name(secrets):
+    config = NodeConfig(id=1, voters={}, data="data", http_names=("s3.example.org", "*", HOST))
+    assert bucket_hosts(config) == ["*.s3.example.org"]
+    assert Node(secrets, hosts=bucket_hosts(config)).serve_client("photos.s3.example.org")
 
 
 def test_a_node_at_another_address_is_accepted_by_nodes_and_clients(secrets):

@@ -156,12 +156,15 @@ def test_a_bucket_in_the_host_name_has_signed_urls_forms_and_cors(cluster, s3, v
     by_path = boto_client(cluster.nodes[0]["s3"], *key, cluster.ca_file, signature_version=version)
     rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}
     by_path.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
+    assert by_path.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
     by_path.close()
     fields = signer.generate_presigned_post(bucket, "box/a b")["fields"]
     posted = send(cluster, "POST", "/", headers=headers, data=fields, files={"file": b"text"})
     assert posted.headers["Location"] == f"{origin}/box/a%20b"
     reply = presigned("GET", "get_object", Key="box/a b")
     assert (reply.content, reply.headers["Access-Control-Allow-Origin"]) == (b"text", "*")
+    headers["Access-Control-Request-Method"] = "GET"
+    assert presigned("HEAD", "head_object", Key="box/a b").headers["Access-Control-Allow-Origin"] == "*"
     headers["Host"] = "box.localhost"
     assert "SignatureDoesNotMatch" in presigned("GET", "get_object", Key="large").text
 

@@ -120,7 +120,8 @@ class S3Server:
                 response = await self._preflight(call)
             else:
                 if "origin" in request.headers:
-                    headers += await self._cors_headers(call, request.method)
+                    method = request.headers.get("access-control-request-method", request.method)  # No script can set it.
+                    headers += await self._cors_headers(call, method)
                 response = await self._serve(call, _find_route(call))
         except S3Error as error:
             response = self._reject(self._with_addressing_advice(error, request), request_id)
