@@ -151,6 +151,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-aws-sdk": lambda: maven.class_path(maven.AWS_SDK) is None,
     "no-s3-commands": lambda: not import_module("tests.interop.s3.tools").are_commands_installed(),
     "no-s3-clients": lambda: not import_module("tests.interop.s3.tools").are_installed(),
+    "no-faust": lambda: not import_module("tests.streams.clients.test_older_clients").PYTHON.exists(),
     "no-pebble": lambda: shutil.which("pebble") is None,
     "no-recent-pebble": lambda: not import_module("tests.fleet.pebble").RECENT_PEBBLE.exists(),
     "no-mmdebstrap": lambda: not import_module("tests.fleet.nginx_image").may_build(),

@@ -81,6 +81,7 @@ print(client.get(f"/{NAME}/z")[0])
 """
 LIBRDKAFKA = """
 from confluent_kafka import Consumer, Producer
+assert settings["socket.timeout.ms"] == "10000", "it would wait 60 s for a broker that hangs"
 producer = Producer(settings)
 producer.list_topics(timeout=TIMEOUT_MS / 1000)
 producer.produce(NAME, VALUE)

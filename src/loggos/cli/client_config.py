@@ -26,6 +26,7 @@ from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, ProfileOption, 
 from loggos.cli.probe import node_configuration, parse_cluster, require_service
 from loggos.cli.s3_settings import S3_CLIENTS, S3Access
 from loggos.client.resolver.target import Source
+from loggos.protocols.kafka.client_timeouts import LIBRDKAFKA_TIMEOUTS
 from loggos.security.private_files import write_private
 from loggos.security.profile import Profile, load_profile, location_beside
 
@@ -144,6 +145,7 @@ def _librdkafka(target: Target) -> str:
             "sasl.mechanism": "SCRAM-SHA-256",
             "sasl.username": target.profile.user,
             "sasl.password": target.profile.secret,
+            **{name: str(value) for name, value in LIBRDKAFKA_TIMEOUTS.items()},
         }
     )
 
