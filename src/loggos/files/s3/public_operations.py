@@ -74,8 +74,9 @@ async def delete_policy(call: S3Call) -> HttpResponse:
 
 
 async def get_policy_status(call: S3Call) -> HttpResponse:
-    """GetBucketPolicyStatus: say whether anything in the bucket may be public, from any source."""
-    return document("PolicyStatus", IsPublic=any(each.reads or each.lists for each in (await _rules(call)).values()))
+    """GetBucketPolicyStatus: say whether the bucket's own settings make anything public. Objects' ACLs do not count."""
+    rules = [each for source, each in (await _rules(call)).items() if source != stored.OBJECT_ACLS]
+    return document("PolicyStatus", IsPublic=any(each.reads or each.lists for each in rules))
 
 
 # --- ACLs -----------------------------------------------------------------------------------------------------------------------

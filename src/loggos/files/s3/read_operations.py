@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.files.downloads import respond_with_range
-from loggos.files.http import OCTETS, HttpResponse
+from loggos.files.http import HttpResponse
+from loggos.files.limits import PARTS_MAX
 from loggos.files.namespace.object_metadata import TAGS_HEADER
 from loggos.files.objects.store import ObjectInfo
 from loggos.files.s3 import (
@@ -26,6 +27,8 @@ from loggos.files.s3.sign_in import ANYONE
 from loggos.security.grants import Operation
 
 _OVERRIDES: Final = {f"response-{name}": name for name in http_headers.STORED}
+_DEFAULT_TYPE: Final = "binary/octet-stream"  # as in Amazon S3 and MinIO
+_NOT_MODIFIED_HEADERS: Final = ("ETag", "Last-Modified", "expires")  # RFC 9110, section 15.4.5
 
 
 def _part(call: S3Call, info: ObjectInfo) -> tuple[tuple[int, int] | None, str]:
@@ -34,7 +37,9 @@ def _part(call: S3Call, info: ObjectInfo) -> tuple[tuple[int, int] | None, str]:
         raise S3Error(400, "InvalidRequest", "The request has both Range and partNumber: send one of them")
     parts = [(part.size, part.checksum) for part in info.parts] or [(info.size, info.checksum)]
     index = number(call.parameters, "partNumber", 0) - 1
-    if not 0 <= index < len(parts):
+    if not 0 <= index < PARTS_MAX:
+        raise S3Error(400, "InvalidArgument", f"partNumber is invalid: use a number from 1 to {PARTS_MAX}")
+    if index >= len(parts):
         raise S3Error(400, "InvalidPart", f"The object has no such part: use a number from 1 to {len(parts)}")
     start = sum([size for size, _ in parts[:index]])
     size, checksum = parts[index]
@@ -73,9 +78,10 @@ async def respond_with_object(call: S3Call, info: ObjectInfo) -> HttpResponse:
     for name, value in call.parameters.items():
         if name in _OVERRIDES:
             headers[_OVERRIDES[name]] = http_headers.from_text(name, value)
-    content_type = headers.pop("content-type", OCTETS)
+    content_type = headers.pop("content-type", _DEFAULT_TYPE)
     caching = headers.pop("cache-control", "")
     if not http_headers.check_conditions(call.headers, info.etag, info.modified_ms):
+        headers = {name: headers[name] for name in _NOT_MODIFIED_HEADERS if name in headers}
         return HttpResponse(304, content_type=content_type, headers=http_headers.lines(headers), cache_control=caching)
     start, end = _select(call, info, headers)
     content = HttpResponse()

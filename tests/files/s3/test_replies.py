@@ -1,0 +1,34 @@
+"""Details of replies on which Amazon S3 and MinIO agree. tests/interop/minio compares whole sequences."""
+
+from tests.files.s3.kit import s3_story
+
+
+@s3_story()
+async def test_not_modified_has_only_the_headers_that_guide_a_cache(play):
+    kept = {"cache-control": "max-age=60", "expires": "Fri, 01 Jan 2100 00:00:00 GMT"}
+    dropped = {"content-encoding": "gzip", "content-language": "de", "x-amz-meta-colour": "red"}
+    await play.ok("PUT", "/box/k", b"x", {**kept, **dropped, "x-amz-tagging": "a=1"})
+    reply = await play.s3("GET", "/box/k", headers={"If-None-Match": "*"})
+    assert reply.status == 304
+    assert kept.items() <= reply.headers.items() and {"etag", "last-modified"} <= reply.headers.keys()
+    assert not reply.headers.keys() & {*dropped, "x-amz-tagging-count"}
+
+
+@s3_story()
+async def test_an_upload_without_a_type_has_amazons_default(play):
+    await play.ok("PUT", "/box/k.txt", b"x")
+    assert (await play.ok("HEAD", "/box/k.txt")).headers["content-type"] == "binary/octet-stream"
+
+
+@s3_story()
+async def test_a_part_number_that_no_object_can_have_is_an_invalid_argument(play):
+    await play.ok("PUT", "/box/k", b"x")
+    for number in (0, 10_001):
+        assert (await play.s3("GET", f"/box/k?partNumber={number}")).error == (400, "InvalidArgument")
+
+
+@s3_story()
+async def test_a_deleted_public_object_does_not_make_the_policy_status_public(play):
+    await play.ok("PUT", "/box/k", b"x", {"x-amz-acl": "public-read"})
+    await play.ok("DELETE", "/box/k")
+    assert (await play.ok("GET", "/box?policyStatus")).all("IsPublic") == ["false"]
