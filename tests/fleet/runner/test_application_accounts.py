@@ -1,4 +1,5 @@
 """Applications on a real node whose runner has accounts, as under --install."""
+
 import os
 import subprocess
 

@@ -121,7 +121,7 @@ def release_file(
         finish(api, submission.workloads, options)
     if not (options.detach or is_dry_run):
         _check_ports(api, specs)
-    routes = [route for spec in specs for route in spec.proxied]
+    routes = list(dict.fromkeys(route for spec in specs for route in spec.proxied))
     if routes and not (options.detach or is_dry_run or options.as_json or submission.is_in_maintenance):
         show_routes(api, routes)
     if not options.as_json:
