@@ -158,9 +158,10 @@ class DirectoryOps:
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:
         """Move an inode and its leases to a free path, without any check."""
         self._tree.move(source, target, now_ms)
-        self._path_changed(checks.require_inode(source), source.path, target.path)
+        moved = source.path, target.path
+        self._path_changed(checks.require_inode(source), *moved)
         for listener in self.rename_listeners:
-            listener(source.path, target.path)
+            listener(*moved)
 
     def _check_move(self, by: Caller, source: ResolvedPath, target: ResolvedPath) -> None:
         for resolved in (source, target):
