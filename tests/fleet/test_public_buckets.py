@@ -4,6 +4,7 @@ import http.client
 import json
 from contextlib import closing
 
+import boto3
 import pytest
 
 from loggos.security.profile import load_profile
@@ -38,6 +39,7 @@ for key in "media/é +.svg", "secret.svg":
     put(Key=key, Body='<svg xmlns="http://www.w3.org/2000/svg" width="7" height="7"/>', ContentType="image/svg+xml")
 put(Key="media/a.html", Body="<title>inert</title><script>document.title = 'ran'</script>", ContentType="text/html")
 """
+KEYS = {"aws_access_key_id": "test", "aws_secret_access_key": "test", "region_name": "us-east-1"}
 IMAGE = "/pics/media/%C3%A9%20%2B.svg"
 
 
@@ -125,3 +127,18 @@ def test_a_restored_cluster_serves_it_until_the_workload_is_removed(tmp_path):
         wait_for(lambda: fetch(fleet, "/pics/a")[0] == 200, "the public object")
         fleet.call("fleet.stop", name="a", is_removed=True)
         wait_for(lambda: "Nothing" in fleet.cli("grants", "--public", "--cluster", fleet.hosts).stdout, "a private bucket")
+
+
+def test_grants_names_the_other_sources():
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::logos/a/*"}
+    with running_fleet(1) as fleet:
+        s3 = boto3.client("s3", endpoint_url=fleet.cluster.nodes[0]["webhdfs"], **KEYS)
+        s3.create_bucket(Bucket="logos", ACL="public-read")
+        s3.put_bucket_policy(Bucket="logos", Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+        s3.put_object(Bucket="logos", Key="b", ACL="public-read")
+        lines = fleet.cli("grants", "--public", "--cluster", fleet.hosts).stdout.splitlines()[2:]
+    assert [" ".join(line.split()) for line in lines] == [
+        "logos * list bucket ACL",
+        "logos * read only objects with the ACL public-read",
+        "logos a/* read bucket policy",
+    ]
