@@ -88,9 +88,7 @@ class Model:
 
     def check(self, *changed):
         listed = self.client.list_objects_v2(Bucket=self.bucket).get("Contents", [])
-        walk = list(self.fs.walk(f"/{self.bucket}"))[1:]
-        empty = [path.partition(f"{self.bucket}/")[2] + "/" for path, directories, files in walk if not directories + files]
-        assert [each["Key"] for each in listed] == sorted([*self.contents, *empty])
+        assert [each["Key"] for each in listed] == sorted(self.contents)
         self.etags = {each["Key"]: each["ETag"] for each in listed}
         for key, content in self.contents.items():
             assert self.versions.setdefault(self.etags[key], content) == content

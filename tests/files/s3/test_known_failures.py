@@ -48,7 +48,8 @@ async def test_pruning_a_directory_does_not_delete_a_concurrent_write(play):
         assert (await play.ok("GET", "/box", at=3)).all("Key") == [f"a/b/{key}"]
     await play.do("PUT", "/box/a", "MKDIRS")
     await delete(19, 0)
-    assert (await play.ok("GET", "/box")).all("Key") == ["a/"]
+    assert (await play.ok("GET", "/box")).all("Key") == []
+    await play.do("GET", "/box/a", "GETFILESTATUS")
 
 
 @s3_story()

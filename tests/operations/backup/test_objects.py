@@ -103,7 +103,7 @@ def test_the_shell_handles_colons_and_shows_neither_metadata_nor_parts(site, tmp
         return capsys.readouterr().out
 
     assert "s3" not in shell("getfattr", "-d", f"/box/{TIMED}")
-    assert shell("du", "-s", "/box").split()[0] == str(len(LARGE) + 8)
+    assert shell("du", "-s", "/box").split()[0] == str(len(LARGE) + 8 + len("".join(NOT_PATHS)))
     assert "00001" not in shell("ls", "-R", "/") + shell("fsck", "/")
     shell("cp", "/box/day:1", "/day:2")
     shell("mv", "/day:2/12:*", "/day:2/13:00")

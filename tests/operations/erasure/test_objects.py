@@ -61,3 +61,14 @@ def test_parts_below_the_path_are_erased_and_other_uploads_can_complete(scene):
     parts = f"<Part><PartNumber>1</PartNumber><ETag>{part.headers['etag']}</ETag></Part>"
     s3(scene, "POST", f"/box/d2?uploadId={upload}", f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode())
     assert content_of(scene, "/box/d2") == b"kept"
+
+
+def test_an_object_that_shared_its_name_with_a_directory_is_erased(scene):
+    s3(scene, "PUT", "/box/a", SECRET)
+    s3(scene, "PUT", "/box/a/b")
+    s3(scene, "PUT", "/box/copy", source="box/a")
+    move_to_trash(scene, "/box/a.loggos-object", f"{TRASH}/Current/box/a.loggos-object")
+    s3(scene, "DELETE", "/box/a/b")
+    assert copies(scene, "/box/a") == ["/box/copy"]
+    s3(scene, "DELETE", "/box/copy")
+    assert copies(scene, "/box/a") == [] and not on_disks(scene)
