@@ -1,4 +1,4 @@
-"""Details of replies on which Amazon S3 and MinIO agree. tests/interop/minio compares whole sequences."""
+"""Details of replies that the comparison in tests/interop/minio also checks, here without MinIO."""
 
 from tests.files.s3.kit import s3_story
 
@@ -12,12 +12,6 @@ async def test_not_modified_has_only_the_headers_that_guide_a_cache(play):
     assert reply.status == 304
     assert kept.items() <= reply.headers.items() and {"etag", "last-modified"} <= reply.headers.keys()
     assert not reply.headers.keys() & {*dropped, "x-amz-tagging-count"}
-
-
-@s3_story()
-async def test_an_upload_without_a_type_has_amazons_default(play):
-    await play.ok("PUT", "/box/k.txt", b"x")
-    assert (await play.ok("HEAD", "/box/k.txt")).headers["content-type"] == "binary/octet-stream"
 
 
 @s3_story()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.files.downloads import respond_with_range
-from loggos.files.http import HttpResponse
+from loggos.files.http import OCTETS, HttpResponse
 from loggos.files.limits import PARTS_MAX
 from loggos.files.namespace.object_metadata import TAGS_HEADER
 from loggos.files.objects.store import ObjectInfo
@@ -27,7 +27,6 @@ from loggos.files.s3.sign_in import ANYONE
 from loggos.security.grants import Operation
 
 _OVERRIDES: Final = {f"response-{name}": name for name in http_headers.STORED}
-_DEFAULT_TYPE: Final = "binary/octet-stream"  # as in Amazon S3 and MinIO
 _NOT_MODIFIED_HEADERS: Final = ("ETag", "Last-Modified", "expires")  # RFC 9110, section 15.4.5
 
 
@@ -78,7 +77,7 @@ async def respond_with_object(call: S3Call, info: ObjectInfo) -> HttpResponse:
     for name, value in call.parameters.items():
         if name in _OVERRIDES:
             headers[_OVERRIDES[name]] = http_headers.from_text(name, value)
-    content_type = headers.pop("content-type", _DEFAULT_TYPE)
+    content_type = headers.pop("content-type", OCTETS)
     caching = headers.pop("cache-control", "")
     if not http_headers.check_conditions(call.headers, info.etag, info.modified_ms):
         headers = {name: headers[name] for name in _NOT_MODIFIED_HEADERS if name in headers}
