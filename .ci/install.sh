@@ -44,6 +44,7 @@ from_conda() {
     from_conda weed seaweedfs 4.18
     from_conda actionlint actionlint 1.7
     from_conda valkey-server valkey-server 9
+    from_conda minio minio-server 2025.01.20  # tests/interop/minio/allowed.py describes this release
     from_conda mc minio-client 2025.08.13  # these four are clients of S3
     from_conda s5cmd s5cmd 2.3.0
     from_conda rclone rclone 1.73.3

@@ -150,6 +150,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-second-python": lambda: not import_module("tests.fleet.code.machines").second_python(),
     "no-aws-sdk": lambda: maven.class_path(maven.AWS_SDK) is None,
     "no-s3-commands": lambda: not import_module("tests.interop.s3.tools").are_commands_installed(),
+    "no-minio": lambda: import_module("tests.interop.minio.servers").MINIO is None,
     "no-s3-clients": lambda: not import_module("tests.interop.s3.tools").are_installed(),
     "no-faust": lambda: not import_module("tests.streams.clients.test_older_clients").PYTHON.exists(),
     "no-pebble": lambda: shutil.which("pebble") is None,
