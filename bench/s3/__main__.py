@@ -7,6 +7,7 @@ import shutil
 import signal
 import sys
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -15,6 +16,7 @@ from bench.s3 import large_objects, listing, rates
 from bench.s3.systems import running_loggos, running_seaweedfs
 from loggos import __version__
 from loggos.bench import host_probe, report, workspace
+from loggos.bench.against_releases import LAST_RELEASE, unpack
 from loggos.bench.clusters import ClusterError
 from loggos.host import loop
 
@@ -30,9 +32,16 @@ def _tls(home: Path, options: workspace.SuiteOptions) -> report.Table:
         return rates.measure("With TLS and an access key", [loggos.webhdfs, loggos.s3], options)
 
 
+def _released(home: Path, options: workspace.SuiteOptions) -> report.Table:
+    source = unpack(LAST_RELEASE, home / "source")
+    with running_loggos(home / "ours", secure=True) as ours, running_loggos(home / "old", secure=True, source=source) as old:
+        return rates.compare(ours.s3, replace(old.s3, label=LAST_RELEASE), options)
+
+
 SECTIONS: Final = {
     "plain": _plain,
     "tls": _tls,
+    "released": _released,
     "memory": large_objects.memory,
     "listing": listing.measure,
     "kafka": large_objects.kafka,

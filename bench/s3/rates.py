@@ -1,4 +1,4 @@
-"""The rates of S3 requests, as shares of WebHDFS's rates for the same bytes, and compared with SeaweedFS."""
+"""The rates of S3 requests, as shares of WebHDFS's rates for the same bytes, and compared with SeaweedFS or a release."""
 
 from __future__ import annotations
 
@@ -31,12 +31,13 @@ WORKLOADS: Final = (
     Workload("GET 64 MB", 0.9, "GET", 64 * MB, 6, 1),
     Workload("GET 10 KB", 0.7, "GET", 10_000, 3_000, 32),
     Workload("PUT 10 KB", 0.7, "PUT", 10_000, 1_500, 32),
-    Workload("part of 8 MB: CRC32", 0.65, "PUT", 8 * MB, 8, 4, is_part=True),
-    Workload("part of 8 MB: CRC32, SHA-256", 0.4, "PUT", 8 * MB, 8, 4, is_part=True, signs_body=True),
+    Workload("part of 8 MB: CRC32, MD5", 0.25, "PUT", 8 * MB, 8, 4, is_part=True),
+    Workload("part of 8 MB: CRC32, MD5, SHA-256", 0.2, "PUT", 8 * MB, 8, 4, is_part=True, signs_body=True),
     Workload("PUT 8 MB: CRC32, MD5", 0.25, "PUT", 8 * MB, 8, 4),
     Workload("PUT 8 MB: CRC32, MD5, SHA-256", 0.2, "PUT", 8 * MB, 8, 4, signs_body=True),
 )
 FILES_PER_READER: Final = 2
+ByRound = dict[str, list[float]]  # by the endpoint's label
 
 
 def _prepare(endpoint: S3Endpoint, workload: Workload, count: int, round_number: int) -> list[Request]:
@@ -53,22 +54,38 @@ def _prepare(endpoint: S3Endpoint, workload: Workload, count: int, round_number:
     return [whole._replace(key=f"{whole.key}/{number}") for number in range(count)]
 
 
+def _run(workload: Workload, endpoints: Sequence[S3Endpoint], options: SuiteOptions) -> tuple[str, ByRound, ByRound]:
+    """Return the unit of a workload's rates, the rates, and the servers' CPU seconds."""
+    count = max(int(workload.requests * options.share), 1)
+    amount, unit = (count * workload.size / MB, "MB/s") if workload.size > MB else (count, "requests/s")
+    rates = defaultdict[str, list[float]](list)
+    cpu_s = defaultdict[str, list[float]](list)
+    for turn, endpoint in enumerate(rounds.in_turns(endpoints, 1 + options.repeats)):
+        requests = _prepare(endpoint, workload, count, round_number := turn // len(endpoints))
+        rounds.quiesce(endpoint.cpu_s, 0.1)
+        outcome = endpoint.send(requests, workload.clients)
+        if round_number:  # the first round warms up
+            rates[endpoint.label].append(amount / outcome.wall_s)
+            cpu_s[endpoint.label].append(outcome.cpu_s)
+    return unit, rates, cpu_s
+
+
+def compare(ours: S3Endpoint, released: S3Endpoint, options: SuiteOptions) -> Table:
+    """Run all workloads on this checkout and on a released commit."""
+    rows = []
+    for workload in WORKLOADS:
+        _, rates, cpu_s = _run(workload, (ours, released), options)
+        rows.append((workload.name, *[rounds.ratio(each[ours.label], each[released.label]) for each in (rates, cpu_s)]))
+        options.progress(", ".join(rows[-1]))
+    return Table(f"As a share of {released.label}, with TLS and an access key", ("request", "rate", "server CPU"), rows)
+
+
 def measure(title: str, endpoints: Sequence[S3Endpoint], options: SuiteOptions) -> Table:
     """Run all workloads on `endpoints`, which are WebHDFS, our S3 and any other servers."""
     webhdfs, s3, *_ = labels = [each.label for each in endpoints]
     rows = []
     for workload in WORKLOADS:
-        count = max(int(workload.requests * options.share), 1)
-        amount, unit = (count * workload.size / MB, "MB/s") if workload.size > MB else (count, "requests/s")
-        rates = defaultdict[str, list[float]](list)
-        cpu_s = defaultdict[str, list[float]](list)
-        for turn, endpoint in enumerate(rounds.in_turns(endpoints, 1 + options.repeats)):
-            requests = _prepare(endpoint, workload, count, round_number := turn // len(endpoints))
-            rounds.quiesce(endpoint.cpu_s, 0.1)
-            outcome = endpoint.send(requests, workload.clients)
-            if round_number:  # the first round warms up
-                rates[endpoint.label].append(amount / outcome.wall_s)
-                cpu_s[endpoint.label].append(outcome.cpu_s)
+        unit, rates, cpu_s = _run(workload, endpoints, options)
         shares = rounds.ratio(rates[s3], rates[webhdfs]), f"{workload.goal:g}×", rounds.ratio(cpu_s[s3], cpu_s[webhdfs])
         rows.append((f"{workload.name}, in {unit}", *[f"{median(rates[label]):,.0f}" for label in labels], *shares))
         options.progress(f"{title}, {workload.name}: {shares[0]}")

@@ -16,6 +16,7 @@ from bench.s3.load import BUCKET, Request, S3Endpoint, WebHdfsEndpoint
 from loggos.base.limits import BENCH_START_DEADLINE_S
 from loggos.base.retrying import poll
 from loggos.base.users import process_user
+from loggos.bench.against_releases import ROOT, Brokers
 from loggos.bench.clusters import HOST, ClusterError, free_base_port
 from loggos.bench.streams.peers import LoggosBrokers
 from loggos.host.processes import cpu_seconds, process_tree
@@ -45,9 +46,10 @@ def _insist(endpoint: S3Endpoint, request: Request) -> None:
 
 
 @contextmanager
-def running_loggos(directory: Path, *, secure: bool = False) -> Iterator[Loggos]:
-    """Run `loggos up`, and remove its data afterwards."""
-    nodes = LoggosBrokers(directory, free_base_port(), secure=secure)
+def running_loggos(directory: Path, *, secure: bool = False, source: Path = ROOT / "src") -> Iterator[Loggos]:
+    """Run `loggos up` with the code in `source`, and remove its data afterwards."""
+    nodes = Brokers(directory, free_base_port(), secure=secure)
+    nodes.source = source
     port = nodes.base_port + WEBHDFS
     try:
         nodes.start()
