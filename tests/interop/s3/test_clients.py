@@ -2,17 +2,9 @@
 
 import json
 import os
-import random
-import select
-import shutil
-import socket
-import socketserver
-import ssl
 import subprocess
 import sys
-import threading
-import uuid
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -26,43 +18,11 @@ from loggos.testing import start_cluster
 from tests.cli.kit import DEADLINE_S, loggos
 from tests.files.s3.kit import boto_client
 from tests.interop.s3 import tools
+from tests.interop.s3.kit import TREE, Shell, plain_relay
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.interop]
 PROGRAMS = str(Path(__file__).with_name("programs.py"))
-TREE = {"a.txt": b"text", "a/12:30 ü+.bin": random.Random(1).randbytes(9 << 20), "a/empty": b""}
-
-
-class Shell:
-    """Runs clients with no settings but the endpoint, the key and the CA. None looks for AWS, or reports its use."""
-
-    def __init__(self, endpoint, key, folder):
-        self.endpoint, self.folder = endpoint, folder
-        self.key, self.secret = key["access_key_id"], key["secret_access_key"]
-        self.bucket = f"b{uuid.uuid4().hex[:8]}"
-        self.ca_file = str(folder / "ca.pem")
-        self.variables = {
-            "PATH": os.environ["PATH"], "HOME": str(folder), "BUCKET": self.bucket, "AWS_ENDPOINT_URL": endpoint,
-            "AWS_ACCESS_KEY_ID": self.key, "AWS_SECRET_ACCESS_KEY": self.secret, "AWS_DEFAULT_REGION": "us-east-1",
-            "AWS_CA_BUNDLE": self.ca_file, "SSL_CERT_FILE": self.ca_file, "AWS_EC2_METADATA_DISABLED": "true",
-            "MLFLOW_S3_ENDPOINT_URL": endpoint, "MLFLOW_DISABLE_TELEMETRY": "true", "DO_NOT_TRACK": "true",
-        }  # fmt: skip
-
-    def run(self, *words, stdin=b""):
-        if not shutil.which(words[0]):
-            pytest.skip(f"the S3 client {words[0]} is not installed: see tests/README.md")
-        done = subprocess.run(words, input=stdin, capture_output=True, env=self.variables, cwd=self.folder, timeout=DEADLINE_S)
-        assert done.returncode == 0, (done.stdout + done.stderr)[-3000:].decode(errors="replace")
-        return done.stdout
-
-    def write_tree(self, name):
-        (self.folder / name / "a").mkdir(parents=True)
-        for path, content in TREE.items():
-            (self.folder / name / path).write_bytes(content)
-
-    def has_tree(self, name):
-        top = self.folder / name
-        return {str(each.relative_to(top)): each.read_bytes() for each in top.rglob("*") if each.is_file()} == TREE
 
 
 @pytest.fixture(scope="module")
@@ -95,31 +55,8 @@ def shell(cluster, admin, key, tmp_path):
 
 @pytest.fixture
 def plain_endpoint(cluster):
-    """A relay that adds TLS. Clients sign their bodies differently without it, and the secured node verifies those signatures."""
-    context = load_profile(cluster.profile).ssl_context()
-    node = urlsplit(cluster.s3[0])
-
-    class Relay(socketserver.BaseRequestHandler):
-        def handle(self):
-            connection = socket.create_connection((node.hostname, node.port))
-            with context.wrap_socket(connection, server_hostname=node.hostname) as server, suppress(OSError):
-                other = {self.request: server, server: self.request}
-                while ready := select.select(list(other), [], [], DEADLINE_S)[0]:
-                    ready[0].setblocking(False)  # a TLS record may hold no data
-                    try:
-                        data = ready[0].recv(1 << 16)
-                    except ssl.SSLWantReadError:
-                        continue
-                    finally:
-                        ready[0].setblocking(True)
-                    if not data:
-                        return
-                    other[ready[0]].sendall(data)
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Relay) as relay:
-        threading.Thread(target=relay.serve_forever).start()
-        yield f"http://127.0.0.1:{relay.server_address[1]}"
-        relay.shutdown()
+    with plain_relay(cluster) as endpoint:
+        yield endpoint
 
 
 @pytest.mark.parametrize("client", ["boto3", "s3fs", "obstore", "polars", "pyarrow", "deltalake"])
