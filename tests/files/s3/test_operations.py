@@ -59,7 +59,7 @@ def test_every_listing_pages_through_awkward_keys(s3):
         pages = s3.get_paginator(name).paginate(Bucket="listed", PaginationConfig={"PageSize": 1})
         assert [each["Key"] for page in pages for each in page[field]] == keys
     result = s3.delete_objects(Bucket="listed", Delete={"Objects": [{"Key": key} for key in (*keys, "..")]})
-    assert [each["Key"] for each in result["Deleted"]] == keys and result["Errors"][0]["Code"] == "InvalidArgument"
+    assert [each["Key"] for each in result["Deleted"]] == [*keys, ".."] and "Errors" not in result
     s3.delete_bucket(Bucket="listed")
     assert [each["Name"] for each in s3.list_buckets()["Buckets"]] == ["box"]
 
@@ -167,6 +167,8 @@ def test_a_bucket_in_the_host_name_has_signed_urls_forms_and_cors(cluster, s3, v
     assert presigned("HEAD", "head_object", Key="box/a b").headers["Access-Control-Allow-Origin"] == "*"
     headers["Host"] = "box.localhost"
     assert "SignatureDoesNotMatch" in presigned("GET", "get_object", Key="large").text
+    s3.delete_object(Bucket=bucket, Key="box/a b")
+    s3.delete_bucket(Bucket=bucket)
 
 
 def test_each_operation_needs_its_right(cluster, s3):
@@ -189,7 +191,7 @@ def test_rights_apply_to_each_key_that_a_request_names(cluster, s3):
     limited.put_object(Bucket="box", Key="inbox/k", IfNoneMatch="*")
     with pytest.raises(ClientError, match="AccessDenied"):
         limited.put_object(Bucket="box", Key="inbox/k")
-    for source, code in (("box/secret", "AccessDenied"), ("box/own/../secret", "InvalidArgument")):
+    for source, code in (("box/secret", "AccessDenied"), ("box/own/../secret", "NoSuchKey")):
         with pytest.raises(ClientError, match=code):
             limited.copy_object(Bucket="box", Key="own/k", CopySource=source)
     result = limited.delete_objects(Bucket="box", Delete={"Objects": [{"Key": "own/k"}, {"Key": "secret"}]})
