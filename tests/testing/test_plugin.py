@@ -11,10 +11,12 @@ from pathlib import Path
 import psutil
 import pytest
 
+from loggos.fleet.postgres.programs import installed_versions
 from loggos.host.processes import child_environment
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
+needs_postgres = pytest.mark.skipif(not installed_versions(), reason="PostgreSQL is not installed")
 
 SHARED = """
 from kazoo.client import KazooClient
@@ -172,6 +174,7 @@ with start_cluster() as cluster:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@needs_postgres
 def test_the_manual_s_examples_run_as_they_stand(tmp_path: Path) -> None:
     manual = Path(__file__).parents[2] / "docs" / "guides" / "testing.md"
     examples = re.findall(r"^```python\n(.*?)^```", manual.read_text("utf-8"), re.M | re.S)
@@ -179,7 +182,7 @@ def test_the_manual_s_examples_run_as_they_stand(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text("\n".join(text for text in examples if "cluster_fixture" in text))
     plain = [text for text in examples if "cluster_fixture" not in text and not is_test.search(text)]
     tests = "import pytest\n" + "\n".join(text for text in examples if is_test.search(text))
-    assert "3 passed" in run(tmp_path, tests)
+    assert "4 passed" in run(tmp_path, tests)
     for text in plain:
         subprocess.run([sys.executable, "-c", text], env=child_environment(), check=True, stdout=subprocess.DEVNULL)
-    assert len(plain) == 1
+    assert len(plain) == 2

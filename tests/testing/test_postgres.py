@@ -9,14 +9,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from loggos.fleet.postgres.programs import installed_versions
 from loggos.host.processes import child_environment
 from loggos.testing import ClusterFailure
 from loggos.testing.postgres import PostgresServer
-from tests.testing.test_plugin import run
+from tests.testing.test_plugin import needs_postgres, run
 from tests.waiting import wait_for
-
-needs_postgres = pytest.mark.skipif(not installed_versions(), reason="PostgreSQL is not installed")
 
 DATABASES = """
 import os, psycopg, pytest
