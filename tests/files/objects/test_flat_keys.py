@@ -178,3 +178,11 @@ def test_entries_of_the_level_before_are_applied_by_its_rules():
     machine.do(c.MakeDirectories(SUPER, "/bucket/empty"))
     machine.delete("empty/")
     assert files(machine).keys() == {"a", f"d{OBJECT}"} and machine.node("empty") is None
+
+
+def test_a_deleted_key_does_not_return_as_the_marker_that_its_file_hid():
+    machine = WithBucket()
+    machine.put("a/")
+    machine.do(c.WriteFile(SUPER, f"/bucket/a/{OBJECT}", NEW, b""))
+    machine.delete("a/")
+    assert machine.keys() == []

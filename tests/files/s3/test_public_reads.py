@@ -161,3 +161,30 @@ def test_a_policy_that_would_not_be_enforced_is_refused():
         with pytest.raises(S3Error) as caught:
             policies.parse("box", document)
         assert caught.value.status == status, document
+
+
+@s3_story()
+async def test_a_bucket_stays_private_when_it_gets_its_name_back(play):
+    await play.ok("PUT", "/box/a", b"x", PUBLIC)
+    await play.ok("PUT", "/box?acl", headers=PUBLIC)
+    await play.ok("PUT", "/box?policy", policy(statement()))
+    await play.do("PUT", "/box", "RENAME", destination="/moved")
+    await play.ok("PUT", "/moved/pub/secret")
+    await play.do("PUT", "/moved", "RENAME", destination="/box")
+    for target in ("/box", "/box/a", "/box/pub/secret"):
+        assert (await visit(play, target)).error == DENIED
+
+
+@s3_story()
+async def test_the_reserved_name_of_a_private_object_is_not_public(play):
+    for key in ("a", "a/", "a//b", "/b"):
+        await play.ok("PUT", f"/box/{key}", b"classified")
+    patterns = ["a.*", "a/.*", ".*"]
+    listing = statement(Action="s3:ListBucket", Resource=ARN, Condition={"StringLike": {"s3:prefix": patterns}})
+    await play.ok("PUT", "/box?policy", policy(listing, *map(statement, patterns)))
+    for name in ("a.loggos-object", "a/.loggos-object", "a/.loggos-empty/b", ".loggos-empty/b"):
+        assert await play.get(f"/box/{name}") == b"classified"
+        for spelling in (name, f"{name}/", name[:-1], name[:4]):
+            assert (await visit(play, f"/box/{spelling}")).status == 404
+            for delimiter in ("", "/"):
+                assert (await visit(play, f"/box?list-type=2&prefix={spelling}&delimiter={delimiter}")).all("KeyCount") == ["0"]

@@ -26,3 +26,9 @@ async def test_a_deleted_public_object_does_not_make_the_policy_status_public(pl
     await play.ok("PUT", "/box/k", b"x", {"x-amz-acl": "public-read"})
     await play.ok("DELETE", "/box/k")
     assert (await play.ok("GET", "/box?policyStatus")).all("IsPublic") == ["false"]
+
+
+@s3_story()
+async def test_parameters_that_ask_for_nothing_are_accepted_in_a_write(play):
+    for query in ("versionId=NULL", "x-id="):
+        await play.ok("PUT", f"/box/a?{query}")

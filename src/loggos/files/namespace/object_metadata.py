@@ -29,6 +29,7 @@ LIFECYCLE: Final = "system.s3.lifecycle"  # on a bucket
 RESTORED: Final = "system.s3.restored"  # on an object: when it came back from a backup, which restarts its age
 EXPIRY_SCAN: Final = "system.s3.scan"  # on the root of the uploads
 PUBLISHED: Final = "system.s3.published"  # on the root: the names of the buckets with PUBLIC
+PUBLIC_RULES: Final = (PUBLIC, POLICY, BUCKET_ACL, OBJECT_ACLS)
 RESTORABLE: Final = (
     METADATA,
     IMPLICIT,
@@ -101,7 +102,7 @@ def metadata_of(node: Inode) -> ObjectMetadata:
 def decode_restored(body: bytes) -> Xattrs:
     """Decode the extended attributes that a restore sends. Raises ValueError if they are not ones that S3 stores."""
     xattrs = msgspec.msgpack.decode(body, type=dict[str, bytes])
-    if not xattrs.keys() <= set(RESTORABLE) or not all(xattrs.get(name, b"0").isdigit() for name in (CREATED, RESTORED)):
+    if not xattrs.keys() <= set(RESTORABLE) or not all(0 <= int(xattrs.get(name, 0)) < 1 << 63 for name in (CREATED, RESTORED)):
         raise ValueError("an attribute is unknown or invalid")
     if METADATA in xattrs and (parts := _decode(xattrs[METADATA]).parts):  # The state machine relies on decoding this.
         msgspec.msgpack.decode(parts, type=list[Part])

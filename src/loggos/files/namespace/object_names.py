@@ -38,6 +38,12 @@ def plain_path(path: str) -> str:
     return path.removesuffix(OBJECT).removesuffix("/") or path
 
 
+def possible_keys(names: Sequence[str]) -> tuple[str, ...]:
+    """Return the keys that a file or directory can have at these components below a bucket. A directory's lacks its slash."""
+    parent = "".join(["/" if name == EMPTY else f"{name}/" for name in names[:-1]])
+    return parent + names[-1], parent if names[-1] == EMPTY else parent + names[-1].removesuffix(OBJECT)
+
+
 def possible_paths(path: str) -> tuple[str, ...]:
     """Return the paths at which the file of an object with this plain path can be."""
     return path, path + OBJECT, paths.child(path, OBJECT)

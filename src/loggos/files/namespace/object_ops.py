@@ -329,6 +329,8 @@ class ObjectOps:
                 return 0
             self._snapshots.check_no_snapshots(resolved.path)
         self._names.remove(resolved, origin.now_ms)
+        if self._has_flat_keys and change.path.endswith("/"):  # Another protocol may have written the file over a marker.
+            self._remove_marker(self._tree.resolve(resolved.names[:-1]))
         self._prune(resolved.names[:-1], origin)
         return 0
 

@@ -34,9 +34,10 @@ class PublicPrefixes:
         return 0
 
     def renamed(self, source: str, target: str) -> None:
-        """Take the attribute from a bucket that was moved. It might come back from the trash after its workload has gone."""
+        """Take all public rules from a bucket that was moved. Whoever moves it back may lack the right to publish."""
         if source.count("/") == 1:
-            self._store(paths.split(target), stored.PUBLIC, b"")
+            for attribute in stored.PUBLIC_RULES:
+                self._store(paths.split(target), attribute, b"")
 
     def _store(self, names: list[str], attribute: str, value: bytes) -> None:
         resolved = self._tree.resolve(names)

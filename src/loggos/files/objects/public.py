@@ -13,7 +13,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace import object_names, paths
 from loggos.files.namespace.inodes import Inode
+from loggos.files.namespace.tree import InodeTree
 
 PUBLIC_READ: Final = "public-read"
 ACLS_DISABLED: Final = b"BucketOwnerEnforced"  # a value of stored.OWNERSHIP
@@ -71,6 +73,21 @@ def may_read(rules: dict[str, Rules], key: str, headers: stored.Headers = ()) ->
 def may_list(rules: dict[str, Rules], prefix: str) -> bool:
     """Return whether anyone may list the keys with this prefix."""
     return any(_matches(each.lists, prefix) for each in rules.values())
+
+
+def is_exposed_by_move(tree: InodeTree, source: str, target: str) -> bool:
+    """Return whether moving the path `source` to or into `target` could let anyone read data that was private."""
+    if not (names := paths.split(target)) or (directory := tree.resolve(names[:1]).node) is None:
+        return False
+    reads = [each for name, rules in rules_of(names[0], directory).items() if name != stored.OBJECT_ACLS for each in rules.reads]
+    if len(names) == 1:
+        return bool(reads)
+    if paths.parent(source) == paths.parent(target):  # as in an atomic write. Another directory's mode may keep it private.
+        prefixes = [each for each in reads if each.endswith("*")]
+        if all(_matches(prefixes, key) for key in object_names.possible_keys(paths.split(source)[1:])):
+            return False
+    keys = object_names.possible_keys(names[1:])
+    return any(_matches(reads, key) or any(each.startswith(f"{key}/") for each in reads) for key in keys)
 
 
 def exposures(bucket: str, directory: Inode) -> list[Exposure]:

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+import msgspec
+
 from loggos.files.commands import SETTINGS_LEVEL, Caller, SetBucketSetting, SetObjectHeader
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace.lifecycle import decode_lifecycle
 from loggos.files.objects import keys
+from loggos.files.objects.public import Rules
 from loggos.files.objects.store import ObjectStore
 from loggos.files.objects.writing import check_current
 
@@ -24,6 +30,17 @@ async def require_level(store: ObjectStore) -> None:
             raise FilesError(ErrorKind.RETRY, reason)
 
     await check_current(store.files, check)
+
+
+def check_restored(xattrs: Mapping[str, bytes]) -> bool:
+    """Return whether restored attributes need SETTINGS_LEVEL. Raises ValueError or DecodeError if a setting is damaged."""
+    decode_lifecycle(xattrs.get(stored.LIFECYCLE, b""))  # The state machine relies on decoding this.
+    for name in (stored.BUCKET_TAGS, stored.OWNERSHIP):
+        xattrs.get(name, b"").decode()
+    rules = [msgspec.msgpack.decode(xattrs[name], type=Rules) for name in stored.PUBLIC_RULES if name in xattrs]
+    metadata = xattrs.get(stored.METADATA)
+    headers = msgspec.msgpack.decode(metadata, type=stored.ObjectMetadata).headers if metadata else ()
+    return stored.LIFECYCLE in xattrs or bool(rules) or stored.ACL_HEADER in dict(headers)
 
 
 async def bucket_setting(store: ObjectStore, by: Caller, bucket: str, name: str) -> bytes:

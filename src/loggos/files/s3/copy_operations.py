@@ -31,7 +31,7 @@ from loggos.files.s3.call import (
 )
 from loggos.files.s3.documents import document, timestamp
 from loggos.files.s3.errors import S3Error
-from loggos.files.s3.public_operations import acl_to_store
+from loggos.files.s3.public_operations import acl_to_store, upload_to_continue
 from loggos.security.grants import Operation
 
 SOURCE: Final = "x-amz-copy-source"
@@ -112,7 +112,7 @@ async def copy_part(call: S3Call) -> HttpResponse:
     """UploadPartCopy: make a part from a range of an object."""
     uploads = MultipartUploads(call.store)
     part = number(call.parameters, "partNumber", 0)
-    upload = await uploads.find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
+    upload = await upload_to_continue(call, "UploadPartCopy")
     source = await _source(call, "UploadPartCopy")
     start, end = _source_range(call.headers.get(_SOURCE_RANGE), source.size)
     digests = await _digests(call, source, upload.algorithm, start, end, needs_md5=True)

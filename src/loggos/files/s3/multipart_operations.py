@@ -29,7 +29,7 @@ from loggos.files.s3.call import (
 )
 from loggos.files.s3.documents import document, element, fields, owner, timestamp
 from loggos.files.s3.errors import S3Error
-from loggos.files.s3.public_operations import acl_to_store
+from loggos.files.s3.public_operations import acl_to_store, admit_completion, upload_to_continue
 
 _TYPE: Final = "x-amz-checksum-type"
 _SIZE: Final = "x-amz-mp-object-size"
@@ -59,7 +59,7 @@ async def upload_part(call: S3Call) -> HttpResponse:
     body = call.body
     body.compute("MD5")
     part = number(call.parameters, "partNumber", 0)
-    upload = await uploads.find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
+    upload = await upload_to_continue(call, "UploadPart")
     if upload.algorithm:
         body.algorithm = upload.algorithm
         body.compute(upload.algorithm)
@@ -97,6 +97,8 @@ async def complete(call: S3Call) -> HttpResponse:
         raise documents.malformed(f"name 1 to {PARTS_MAX} parts")
     entries = [{field.tag: (field.text or "").strip() for field in part} async for part in paced(root)]
     named = [(number(entry, "PartNumber", 0), entry.get("ETag", "").strip('"')) async for entry in paced(entries)]
+    if call.who.grants is not None:
+        await admit_completion(call)
     combine = partial(_combine, call.headers, entries)
     uploads = MultipartUploads(call.store)
     stored = await uploads.complete(call.who.by, call.bucket, call.key, call.parameters["uploadId"], named, combine, condition)

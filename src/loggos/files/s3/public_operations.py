@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import HttpResponse
 from loggos.files.namespace import object_metadata as stored
+from loggos.files.namespace.multipart_ops import UploadInfo
 from loggos.files.objects import public, settings
 from loggos.files.objects.keys import bucket_path, object_path
+from loggos.files.objects.multipart import MultipartUploads
 from loggos.files.objects.public import ACLS_DISABLED, PUBLIC_READ, Rules
 from loggos.files.s3 import acls, documents, policies
 from loggos.files.s3.call import NO_CONTENT, Route, Routes, S3Call
@@ -110,6 +113,23 @@ async def acl_to_store(call: S3Call, action: str) -> stored.Headers:
     """Return the header that makes the object of an upload or a copy public, if the request asks for that and may."""
     is_public = acls.is_public_in_headers(call.headers) and await _admit_public_object(call, action)
     return ((stored.ACL_HEADER, PUBLIC_READ),) if is_public else ()
+
+
+async def upload_to_continue(call: S3Call, action: str) -> UploadInfo:
+    """Return the request's multipart upload. If its ACL is public, adding to it needs the rights that starting it did."""
+    upload = await MultipartUploads(call.store).find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
+    if (stored.ACL_HEADER, PUBLIC_READ) in upload.headers:
+        await call.who.require(action, object_path(call.bucket, call.key), *_TO_PUBLISH)
+    return upload
+
+
+async def admit_completion(call: S3Call) -> None:
+    """Check a completion like a part. One that is repeated finds no upload, and publishes nothing."""
+    try:
+        await upload_to_continue(call, "CompleteMultipartUpload")
+    except FilesError as error:
+        if error.kind is not ErrorKind.NO_UPLOAD:
+            raise
 
 
 async def get_object_acl(call: S3Call) -> HttpResponse:

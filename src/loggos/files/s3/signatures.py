@@ -263,6 +263,8 @@ def _parse_v2(
     if is_presigned := "authorization" not in headers:
         key_id, value, time = _required(parameters, _V2_URL, 403, "AccessDenied")
         _check_not_expired(int(time) if _SECONDS.fullmatch(time) else 0, now_s)
+        if "ownershipcontrols" in parameters:  # Added to a URL that creates or deletes a bucket, it would enable public ACLs.
+            raise access_denied("A URL of Signature Version 2 does not sign ?ownershipControls: use version 4")
     else:
         key_id, _, value = headers["authorization"].removeprefix("AWS ").rpartition(":")
         if not key_id:

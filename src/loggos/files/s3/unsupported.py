@@ -50,7 +50,7 @@ def not_implemented(feature: str) -> S3Error:
 
 def check_version(version: str) -> None:
     """Raise S3Error unless this names the only version that an object has."""
-    if version not in ("", "null"):
+    if version.lower() not in ("", "null"):
         raise S3Error(400, "InvalidArgument", "Invalid version id specified: Loggos keeps no versions, so leave it out")
 
 
@@ -61,7 +61,7 @@ def check_parameters(method: str, key: str, parameters: Mapping[str, str], accep
         if name.lower() == "versionid":
             check_version(value)
         elif name not in accepted:
-            is_bare_word = not value and name[:1].isalpha()
+            is_bare_word = not value and name[:1].isalpha() and name != "x-id"
             if subresources.fullmatch(name) or (is_bare_word and method not in _READS):
                 raise not_implemented(f"The parameter ?{name:.64} of this {method} request")
 

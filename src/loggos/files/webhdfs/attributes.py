@@ -28,8 +28,7 @@ from loggos.files.limits import NAME_BYTES_MAX, RESTORED_METADATA_BYTES_MAX, XAT
 from loggos.files.namespace import checks
 from loggos.files.namespace.attributes import check_xattr, may_access_xattr
 from loggos.files.namespace.inodes import STICKY, File
-from loggos.files.namespace.lifecycle import decode_lifecycle
-from loggos.files.namespace.object_metadata import LIFECYCLE, RESTORED, decode_restored
+from loggos.files.namespace.object_metadata import RESTORED, decode_restored
 from loggos.files.objects import settings
 from loggos.files.objects.store import ObjectStore
 from loggos.files.webhdfs.call import EMPTY, LONG_MAX, Operations, WebHdfsCall, invalid_parameter, json, outside_domain
@@ -138,11 +137,11 @@ async def restore_object_metadata(call: WebHdfsCall) -> HttpResponse:
     body, _ = await call.request.take(RESTORED_METADATA_BYTES_MAX)
     try:
         xattrs = dict(decode_restored(b"".join(body)))
-        decode_lifecycle(xattrs.get(LIFECYCLE, b""))  # The state machine relies on decoding this.
+        needs_level = settings.check_restored(xattrs)
     except (ValueError, msgspec.DecodeError) as error:
         raise FilesError(ErrorKind.ARGUMENT, f"The body is not S3 metadata ({error}): use `loggos restore --path`") from None
     store = ObjectStore(call.files)
-    if LIFECYCLE in xattrs:
+    if needs_level:
         await settings.require_level(store)
     if settings.are_available(store) and isinstance(await call.require_inode(), File):
         xattrs[RESTORED] = b"%d" % call.files.env.clock.wall_ms()  # or the rule that expired it would at once do so again

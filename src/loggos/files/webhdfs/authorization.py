@@ -16,7 +16,7 @@ from loggos.files.service import FileService
 from loggos.files.sessions import Session
 from loggos.files.webhdfs.authentication import Authenticator
 from loggos.files.webhdfs.call import WebHdfsCall, unknown_operation
-from loggos.files.webhdfs.rights import RIGHTS, administrator
+from loggos.files.webhdfs.rights import RIGHTS, administrator, depends_on_public_rules
 from loggos.files.webhdfs.sign_in import WebHdfsSessions
 from loggos.security.grants import Operation
 
@@ -42,6 +42,8 @@ class Authorizer:
         session = call.session = await self.sessions.authenticate(call)
         if call.op not in RIGHTS:
             raise unknown_operation(call)
+        if session.grants is not None and depends_on_public_rules(call, session.grants):
+            await call.files.read_barrier()
         if self._missing_right(call, session) or not session.may_fence(call.text("lock")):
             await self.sessions.catch_up(session)
             session = call.session = await self.sessions.authenticate(call)

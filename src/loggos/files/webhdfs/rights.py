@@ -2,7 +2,7 @@
 
 A right follows from the request alone, never from the state of the namespace. So no concurrent change can make a request touch
 more than was checked. The price is that an operation that could affect a subtree needs its right on the whole subtree, even if
-the path turns out to be a file.
+the path turns out to be a file. Only a move into a public prefix depends on state: the rules of that bucket when it is requested.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from loggos.files.objects import public
 from loggos.files.path_grants import MissingRight, PathGrants
 from loggos.files.webhdfs import write_operations
 from loggos.files.webhdfs.call import WebHdfsCall
@@ -82,7 +83,7 @@ def _rename(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     yield from _tree(grants, CREATE, target)
     if "OVERWRITE" in write_operations.rename_options(call):
         yield from grants.missing(WRITE, target)
-    if grants.allows_part_of_tree(READ, target):
+    if grants.allows_part_of_tree(READ, target) or public.is_exposed_by_move(call.machine.tree, call.path, target):
         yield from _tree(grants, READ, call.path)
     if deny := grants.escaped_deny(call.path, target):
         yield MissingRight(f"the right {deny.operation.name} on {deny.name}, to move it", deny.name)
@@ -93,8 +94,13 @@ def _concat(call: WebHdfsCall, grants: PathGrants) -> Iterator[MissingRight]:
     is_readable = grants.allows(READ, call.path)
     for source in write_operations.concat_sources(call):
         yield from grants.missing(DELETE, source)
-        if is_readable:
+        if is_readable or public.is_exposed_by_move(call.machine.tree, source, call.path):
             yield from grants.missing(READ, source)
+
+
+def depends_on_public_rules(call: WebHdfsCall, grants: PathGrants) -> bool:
+    """Return whether the request may move data that its user cannot read, so that its check needs current state."""
+    return call.op == "CONCAT" or (call.op == "RENAME" and not grants.allows_tree(READ, call.path))
 
 
 _OPERATIONS_BY_RULE: Final[tuple[tuple[Rule, str], ...]] = (
