@@ -50,8 +50,8 @@ class Server:
         self.connection.request(request.method, target, request.body or None, {"Host": host, **signed.headers})
         response = self.connection.getresponse()
         reply = parse_reply(request, response.status, response.getheaders(), response.read())
-        if response.status >= 400 and request.body:
-            self.connection.close()  # A server that has not read the body may be about to close it.
+        if response.status >= 400 and (request.body or request.signing == "unsigned"):
+            self.connection.close()  # A server may close it if it has not read the body. MinIO also does after an unsigned read.
         for name in reply.keys() & {"Location", "location"}:
             reply[name] = reply[name].rpartition(host)[2]
         return self.with_aliases(reply, number)

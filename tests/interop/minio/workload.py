@@ -51,6 +51,7 @@ class Workload:
         self.random.shuffle(steps)
         for name in steps:
             getattr(self, name)()
+        self.empty_parts()
         for key in list(self.etags):
             self.send("GetObject", "GET", key)
             self.delete(key)
@@ -214,9 +215,25 @@ class Workload:
             if succeeded(reply := self.send("UploadPartCopy", "PUT", key, query, headers)):
                 return xml("Part", PartNumber=query["partNumber"], ETag=reply["ETag"])
         body = self.random.randbytes(inputs.PART_BYTES_MIN) if is_large else self.content()
+        return self.upload_part(key, query, algorithm, body)
+
+    def upload_part(self, key, query, algorithm, body):
         reply = self.send("UploadPart", "PUT", key, query, checksum_header(algorithm, body), body)
         checksum = {f"Checksum{algorithm}": inputs.digest(algorithm, body)} if algorithm else {}
         return xml("Part", PartNumber=query["partNumber"], ETag=reply["etag"], **checksum)
+
+    def empty_parts(self):
+        """Uploads that end with an empty part, which `multipart` rarely draws."""
+        key = self.key()
+        for sizes in ([0], [inputs.PART_BYTES_MIN, 0]):
+            created = self.send("CreateMultipartUpload", "POST", key, {"uploads": ""}, {"x-amz-checksum-algorithm": "CRC64NVME"})
+            upload = {"uploadId": created["UploadId"]}
+            parts = [
+                self.upload_part(key, {**upload, "partNumber": number}, "CRC64NVME", bytes(size))
+                for number, size in enumerate(sizes, 1)
+            ]
+            self.write("CompleteMultipartUpload", "POST", key, upload, body=xml("CompleteMultipartUpload", *parts).encode())
+            self.send("GetObject", "GET", key, {"partNumber": len(parts)})
 
     def tags(self):
         key = self.key()
