@@ -2,14 +2,17 @@
 
 import asyncio
 import json
+from unittest.mock import Mock
 
 import pytest
 
 from loggos.client.grants import make_grants
+from loggos.fleet.api.admission import require_rights
 from loggos.fleet.api.calls import FleetRight
 from loggos.fleet.applications import Deploy
 from loggos.fleet.logs.api import SearchLogs
-from loggos.node.api import Route
+from loggos.node.api import ApiError, Route
+from loggos.security.denials import ask_for_grant, kafka_advice, with_names
 from loggos.security.grants import Principal
 from tests.fleet.api.test_lagging import LaggingNode, post, server_of
 from tests.fleet.machine.world import World, service
@@ -36,3 +39,20 @@ def test_a_denial_advises_the_missing_right_on_the_application(name, granted):
 def test_what_is_no_application_keeps_its_own_name():
     assert "`loggos grant alice fleet bank-db --op logs`" in denial("bank-db", ())
     assert "`loggos grant alice fleet shop --op deploy`" in denial("shop", (), "secret.set", FleetRight.DEPLOY)
+
+
+def test_a_task_is_advised_a_role_because_no_grant_can_name_it():
+    files = ask_for_grant("shop.web$", "files", "/uploads", "ALTER")
+    assert files.endswith(
+        "the `roles` of shop.web, and ask an administrator for `loggos grant role:ROLE files /uploads --op alter`"
+    )
+    for kind in ("TOPIC", "GROUP"):
+        kafka = with_names(kafka_advice(f"{kind}_AUTHORIZATION_FAILED"), "shop.web$", "orders", "orders")
+        assert kafka == ": " + ask_for_grant("shop.web$", f"{kind.lower()}s", "orders")
+
+
+def test_the_advice_for_a_missing_role_keeps_the_users_other_roles():
+    grants = tuple(make_grants("alice", "application", "shop", ["deploy"], is_exact=False, is_deny=False))
+    call = Mock(principal=Principal("alice", roles=("old",), grants=grants))
+    with pytest.raises(ApiError, match="`loggos user set-roles alice --role old --role a --role b`"):
+        require_rights(Mock(), call, service("shop.web", application="shop", roles=("a", "b")))

@@ -54,9 +54,11 @@ def require_rights(access: AccessControl, call: Call, spec: WorkloadSpec) -> Non
     lacking = [] if principal.is_unrestricted else [role for role in spec.roles if role not in principal.roles]
     if lacking:
         access.record_denial(principal, "submit role", lacking[0], call.client)
+        roles = " --role ".join((principal.name, *principal.roles, *lacking))  # The command replaces all of the user's roles.
+        remedy = "it" if principal.name.endswith(WORKLOAD_SUFFIX) else f"`loggos user set-roles {roles}`"
         raise ApiError(
             f"{spec.name} runs with the role {lacking[0]}, which user {principal.name} does not have: "
-            "remove it from roles, or ask an administrator for it",
+            f"remove it from roles, or ask an administrator for {remedy}",
             403,
         )
     if spec.bucket:
