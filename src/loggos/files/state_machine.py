@@ -133,7 +133,6 @@ class FilesStateMachine(TableStateMachine):
         self.multipart = self.MULTIPART(ids, tree, self.objects)
         self.expiry = self.EXPIRY(tree, leases, self.objects, self.multipart)
         self.public = public = PublicPrefixes(tree)
-        names.rename_listeners.append(public.renamed)
         self._change_handlers: ChangeHandlers = {JoinStore: self._join}
         for handlers in (
             blocks.handlers,

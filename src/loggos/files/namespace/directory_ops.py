@@ -19,7 +19,7 @@ from loggos.files.ids import UPLOADS, IdAllocator
 from loggos.files.namespace import acls, checks, object_names, paths
 from loggos.files.namespace.inodes import STICKY, Directory, File, Inode, usage
 from loggos.files.namespace.leases import LeaseManager
-from loggos.files.namespace.object_metadata import IMPLICIT, with_xattr, xattr
+from loggos.files.namespace.object_metadata import IMPLICIT, PUBLIC, with_xattr, xattr
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
@@ -152,7 +152,10 @@ class DirectoryOps:
             source = tree.resolve(source.names)
             target = tree.resolve(target.names)
         self.move(source, target, origin.now_ms)
-        self.reinstate_object(node, source.names, origin)
+        if isinstance(node, Directory):
+            self.reinstate_object(node, source.names, origin)
+            if xattr(node, PUBLIC):  # The bucket might come back from the trash after the workload that published it has gone.
+                tree.update(tree.resolve(target.names), xattrs=with_xattr(node, PUBLIC, b""))
         return 1
 
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:

@@ -6,7 +6,6 @@ from loggos.base.ids import Index, Stamps
 from loggos.files.commands import SetPublicPrefixes
 from loggos.files.ids import ROOT
 from loggos.files.namespace import object_metadata as stored
-from loggos.files.namespace import paths
 from loggos.files.namespace.inodes import Directory
 from loggos.files.namespace.tree import InodeTree
 
@@ -32,12 +31,6 @@ class PublicPrefixes:
         self._store([], stored.PUBLISHED, " ".join(names).encode())
         self._store([command.bucket], stored.PUBLIC, command.value)
         return 0
-
-    def renamed(self, source: str, target: str) -> None:
-        """Take all public rules from a bucket that was moved. Whoever moves it back may lack the right to publish."""
-        if source.count("/") == 1:
-            for attribute in stored.PUBLIC_RULES:
-                self._store(paths.split(target), attribute, b"")
 
     def _store(self, names: list[str], attribute: str, value: bytes) -> None:
         resolved = self._tree.resolve(names)
