@@ -41,3 +41,9 @@ async def test_the_developers_pages_read_single_objects_and_foreign_pages_nothin
     rule = b"<CORSRule><AllowedOrigin>https://shop.test</AllowedOrigin><AllowedMethod>GET</AllowedMethod></CORSRule>"
     await play.ok("PUT", "/box?cors", b"<CORSConfiguration>%s</CORSConfiguration>" % rule)
     await play.ok("GET", "/box/k", headers=IMAGE | {"Referer": "https://shop.test/"})
+
+
+@s3_story()
+async def test_a_missing_key_or_bucket_has_the_text_that_test_suites_look_for(play):
+    assert b"The specified key does not exist." in (await play.s3("GET", "/box/k")).body
+    assert b"The specified bucket does not exist" in (await play.s3("GET", "/none/k")).body

@@ -19,7 +19,7 @@ from loggos.files.ids import UPLOADS, IdAllocator
 from loggos.files.namespace import acls, checks, object_names, paths
 from loggos.files.namespace.inodes import STICKY, Directory, File, Inode, usage
 from loggos.files.namespace.leases import LeaseManager
-from loggos.files.namespace.object_metadata import IMPLICIT, PUBLIC, with_xattr, xattr
+from loggos.files.namespace.object_metadata import IMPLICIT, PUBLIC_RULES, with_xattr, xattr
 from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
@@ -154,8 +154,9 @@ class DirectoryOps:
         self.move(source, target, origin.now_ms)
         if isinstance(node, Directory):
             self.reinstate_object(node, source.names, origin)
-            if xattr(node, PUBLIC):  # The bucket might come back from the trash after the workload that published it has gone.
-                tree.update(tree.resolve(target.names), xattrs=with_xattr(node, PUBLIC, b""))
+            private = tuple([each for each in node.xattrs if each[0] not in PUBLIC_RULES])
+            if private != node.xattrs:  # The user who moves a bucket back may lack the right to publish.
+                tree.update(tree.resolve(target.names), xattrs=private)
         return 1
 
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:

@@ -24,6 +24,10 @@ _TRANSLATIONS: Final = {
     ErrorKind.NOT_EMPTY: (409, "BucketNotEmpty"),
     ErrorKind.PRECONDITION: (412, "PreconditionFailed"),
 }
+_EXPECTED_TEXTS: Final = {  # Programs search a message for these.
+    "NoSuchKey": "The specified key does not exist. ",
+    "NoSuchBucket": "The specified bucket does not exist. ",
+}
 
 
 class S3Error(ClientError):
@@ -42,4 +46,4 @@ def translate(error: FilesError, headers: Container[str] = ()) -> S3Error:
     failed = [name for name in ("If-None-Match", "If-Match") if error.kind is ErrorKind.PRECONDITION and name.lower() in headers]
     details = {"Condition": failed[0]} if failed else {}  # s3fs needs this to raise FileExistsError
     status, code = _TRANSLATIONS.get(error.kind, (500, "InternalError"))
-    return S3Error(status, code, error.reason, **details)
+    return S3Error(status, code, _EXPECTED_TEXTS.get(code, "") + error.reason, **details)
