@@ -95,7 +95,7 @@ def test_other_tests_are_left_alone():
     assert SIGNED.generate_presigned_url("list_buckets").startswith("https://s3.amazonaws.com/")
 """
 MIXED = """
-import os
+import os, sys, types
 import boto3, pytest
 from loggos.testing import s3_fixture
 
@@ -125,6 +125,21 @@ class TestTheWiderStartsLater:
 
 def test_the_wider_remains(wide):
     assert leads_to(wide)
+
+@pytest.fixture
+def moto(monkeypatch):
+    models = types.SimpleNamespace(botocore_stubber=types.SimpleNamespace(enabled=True))
+    monkeypatch.setitem(sys.modules, "moto.core.models", models)
+
+def test_moto_alone_gets_the_urls_that_it_mocks(moto):
+    assert ".amazonaws.com/" in boto3.client("s3").generate_presigned_url("list_buckets")
+    assert ".amazonaws.com/" in boto3.client("sqs").generate_presigned_url("list_queues")
+
+def test_a_requested_fixture_precedes_moto(moto, wide):
+    assert leads_to(wide)
+
+def test_so_does_one_that_is_requested_late(moto, request):
+    assert leads_to(request.getfixturevalue("s3_endpoint_url"))
 """
 WIDE = """
 import pytest
@@ -150,7 +165,7 @@ def test_clients_that_were_created_at_import_never_reach_amazon(project):
 
 
 def test_each_test_gets_the_narrowest_s3_fixture_that_it_requests(project):
-    assert "6 passed" in run(project, MIXED)
+    assert "9 passed" in run(project, MIXED)
 
 
 def test_options_widen_the_scopes_and_the_error_names_them(project):

@@ -105,7 +105,7 @@ class AwsRedirect:
         # Each session and client has its own copy of the hooks, and only the garbage collector knows them all.
         gc.unfreeze()
         emitters = [each for each in gc.get_objects() if issubclass(type(each), emitter_class)]
-        hooks = {"before-endpoint-resolution.s3": self._resolve, "before-sign.s3": self._sign, "before-send": self._refuse}
+        hooks = {"before-endpoint-resolution": self._resolve, "before-sign.s3": self._sign, "before-send": self._refuse}
         for event, hook in hooks.items():
             handlers.BUILTIN_HANDLERS.append((event, hook, handlers.REGISTER_LAST))
             for emitter in emitters:
@@ -115,9 +115,18 @@ class AwsRedirect:
         host = (urlsplit(url).hostname or "").rstrip(".")
         return any(host.endswith(f".{domain}") for domain in self._amazon_domains)
 
-    def _resolve(self, builtins: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
+    def _is_left_to_moto(self) -> bool:
+        """Return whether moto is mocking a test that has no S3 fixture. An earlier test's wider fixture may still be active."""
+        stubber = getattr(sys.modules.get("moto.core.models"), "botocore_stubber", None)
+        has_fixture = self._is_requested or any(request.scope == "function" for request in self._active.values())
+        return getattr(stubber, "enabled", False) and not has_fixture
+
+    def _resolve(self, builtins: dict[str, Any], context: dict[str, Any], event_name: str, **_: Any) -> None:
         own = builtins.get("SDK::Endpoint")
-        if self._endpoint and (not own or own in ENDED_S3_ENDPOINTS or self._is_amazon(own)):
+        if self._is_left_to_moto():
+            if own in self._active:  # moto answers only for Amazon's URLs. What it leaves unanswered is refused.
+                builtins["SDK::Endpoint"] = None
+        elif event_name.endswith(".s3") and self._endpoint and (not own or own in ENDED_S3_ENDPOINTS or self._is_amazon(own)):
             builtins.update({"SDK::Endpoint": self._endpoint, "AWS::S3::ForcePathStyle": True})
             builtins.update(dict.fromkeys(("AWS::UseFIPS", "AWS::UseDualStack", "AWS::S3::Accelerate"), False))
             context["loggos_redirected"] = True
