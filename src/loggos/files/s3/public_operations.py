@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from loggos.files.errors import ErrorKind, FilesError
@@ -231,19 +232,31 @@ async def public_access_block(call: S3Call) -> HttpResponse:
     return HttpResponse()
 
 
+def _for_writers(name: str, handler: Callable[[S3Call], Awaitable[HttpResponse]], accepts: tuple[str, ...] = ()) -> Route:
+    """Return a route that admits the bucket's writers too. Its handler requires PUBLISH only if the request changes something."""
+
+    async def admit(call: S3Call) -> HttpResponse:
+        path = bucket_path(call.bucket)
+        if (grants := call.who.grants) is not None and not grants.allows(Operation.WRITE, path):
+            await call.who.require(name, path, Operation.PUBLISH)
+        return await handler(call)
+
+    return Route(name, admit, (), accepts)
+
+
 ROUTES: Routes = {
-    "PUT /bucket?policy": Route("PutBucketPolicy", put_policy),
+    "PUT /bucket?policy": _for_writers("PutBucketPolicy", put_policy),
     "GET /bucket?policy": Route("GetBucketPolicy", get_policy),
-    "DELETE /bucket?policy": Route("DeleteBucketPolicy", delete_policy),
+    "DELETE /bucket?policy": _for_writers("DeleteBucketPolicy", delete_policy),
     "GET /bucket?policyStatus": Route("GetBucketPolicyStatus", get_policy_status),
-    "PUT /bucket?acl": Route("PutBucketAcl", put_bucket_acl, (), acls.HEADERS),
+    "PUT /bucket?acl": _for_writers("PutBucketAcl", put_bucket_acl, acls.HEADERS),
     "GET /bucket?acl": Route("GetBucketAcl", get_bucket_acl),
     "PUT /bucket/key?acl": Route("PutObjectAcl", put_object_acl, (Operation.WRITE,), acls.HEADERS),
     "GET /bucket/key?acl": Route("GetObjectAcl", get_object_acl, (Operation.READ,)),
     "PUT /bucket?ownershipControls": Route("PutBucketOwnershipControls", put_ownership, (Operation.ALTER,)),
     "GET /bucket?ownershipControls": Route("GetBucketOwnershipControls", get_ownership),
     "DELETE /bucket?ownershipControls": Route("DeleteBucketOwnershipControls", delete_ownership, (Operation.ALTER,)),
-    "PUT /bucket?publicAccessBlock": Route("PutPublicAccessBlock", public_access_block),
+    "PUT /bucket?publicAccessBlock": _for_writers("PutPublicAccessBlock", public_access_block),
     "GET /bucket?publicAccessBlock": Route("GetPublicAccessBlock", public_access_block),
-    "DELETE /bucket?publicAccessBlock": Route("DeletePublicAccessBlock", public_access_block),
+    "DELETE /bucket?publicAccessBlock": _for_writers("DeletePublicAccessBlock", public_access_block),
 }
