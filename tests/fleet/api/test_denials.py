@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from unittest.mock import Mock
+from types import SimpleNamespace
 
 import pytest
 
@@ -53,6 +53,8 @@ def test_a_task_is_advised_a_role_because_no_grant_can_name_it():
 
 def test_the_advice_for_a_missing_role_keeps_the_users_other_roles():
     grants = tuple(make_grants("alice", "application", "shop", ["deploy"], is_exact=False, is_deny=False))
-    call = Mock(principal=Principal("alice", roles=("old",), grants=grants))
+    call = SimpleNamespace(client=None, principal=Principal("alice", roles=("old",), grants=grants))
     with pytest.raises(ApiError, match="`loggos user set-roles alice --role old --role a --role b`"):
-        require_rights(Mock(), call, service("shop.web", application="shop", roles=("a", "b")))
+        require_rights(
+            SimpleNamespace(record_denial=lambda *_: None), call, service("shop.web", application="shop", roles=("a", "b"))
+        )
