@@ -2,6 +2,7 @@
 
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.objects.public import Rules
+from loggos.node.startup import MemberComponents
 from loggos.node.state_machine_registry import StateMachineRegistry
 from tests.files.s3.kit import s3_story
 
@@ -18,17 +19,16 @@ async def test_a_damaged_setting_is_refused(play):
     assert await is_restored(play, "/box", stored.POLICY, stored.encode(Rules("box")))
 
 
-def test_public_access_waits_for_the_upgrade(monkeypatch):
+class EarlierRegistry(StateMachineRegistry):
+    levels = range(StateMachineRegistry.levels[0], 7)
+
+
+@s3_story(member=MemberComponents(registry=EarlierRegistry))
+async def test_public_access_waits_for_the_upgrade(play):
     """An append drops an ACL and a rename drops a policy, but not on a node of the release before."""
-    monkeypatch.setattr(StateMachineRegistry, "levels", range(StateMachineRegistry.levels[0], 7))
-
-    @s3_story()
-    async def restore(play):
-        await play.ok("PUT", "/box/a")
-        assert (await play.s3("DELETE", "/box?tagging")).status == 503
-        public = stored.ObjectMetadata(headers=((stored.ACL_HEADER, "public-read"),))
-        assert not await is_restored(play, "/box/a", stored.METADATA, stored.encode(public))
-        assert not await is_restored(play, "/box", stored.POLICY, stored.encode(Rules("box")))
-        assert await is_restored(play, "/box/a", stored.METADATA, stored.encode(stored.ObjectMetadata()))
-
-    restore()
+    await play.ok("PUT", "/box/a")
+    assert (await play.s3("DELETE", "/box?tagging")).status == 503
+    public = stored.ObjectMetadata(headers=((stored.ACL_HEADER, "public-read"),))
+    assert not await is_restored(play, "/box/a", stored.METADATA, stored.encode(public))
+    assert not await is_restored(play, "/box", stored.POLICY, stored.encode(Rules("box")))
+    assert await is_restored(play, "/box/a", stored.METADATA, stored.encode(stored.ObjectMetadata()))

@@ -11,6 +11,7 @@ from loggos.files.namespace import paths
 from loggos.node.config import SecurityConfig
 from loggos.node.registrations.data_directory import DATA_PROCESS
 from loggos.node.registrations.state_machine import Location
+from loggos.node.startup import MemberComponents
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.recorder import LogRecorder
 from tests.files.simulation.disks import Disks
@@ -62,7 +63,7 @@ class Play(Client):
         return [each[key] for each in (await self.do("GET", "/", "GETNODES")).json]
 
 
-def story(nodes=3, racks="", security="", kind=Play, limit_s=600, **section):
+def story(nodes=3, racks="", security="", kind=Play, limit_s=600, member=None, **section):
     """`racks`: a letter for each node. `security`: the mode of a secured cluster. `kind`: the class of the client."""
 
     class Cluster(FilesCluster):
@@ -74,7 +75,8 @@ def story(nodes=3, racks="", security="", kind=Play, limit_s=600, **section):
     def decorate(tell):
         def test():
             with SimEnvironment(1) as env:
-                cluster = Cluster(env, nodes, Components(services=(SmallFiles,)), LogRecorder(env.loop.time))
+                components = Components(member=member or MemberComponents(), services=(SmallFiles,))
+                cluster = Cluster(env, nodes, components, LogRecorder(env.loop.time))
 
                 async def client(ports):
                     play = kind(ports, cluster)
