@@ -6,8 +6,11 @@ from contextlib import closing
 
 import boto3
 import pytest
+from botocore.exceptions import ClientError
 
 from loggos.security.profile import load_profile
+from tests.files.s3.kit import boto_client
+from tests.files.s3.test_public_reads import policy, statement
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.running import DEADLINE_S, running_fleet, service
 from tests.ui.conftest import browser  # noqa: F401
@@ -114,6 +117,21 @@ def test_without_the_key_it_is_private_again(album):
     assert album.cli("grants", "--public", "--cluster", album.hosts).stdout == "Nothing is public.\n"
 
 
+def test_a_writer_may_set_a_policy_that_only_repeats_the_fleet_file(tmp_path):
+    with running_fleet(1, secure=True) as fleet:
+        fleet.apply(service("a", "sleep", "600", bucket="box", bucket_public=("pub/",)))
+        wait_for(lambda: "pub/*" in fleet.cli("grants", "--public").stdout, "a public prefix")
+        fleet.cli("user", "add", "writer", cwd=tmp_path)
+        fleet.cli("grant", "writer", "files", "/box")
+        key = json.loads(fleet.cli("access-key", "create", "writer", "--json").stdout)
+        (tmp_path / "ca.pem").write_text(load_profile(fleet.cluster.profile).ca)
+        s3 = boto_client(fleet.cluster.s3[0], key["access_key_id"], key["secret_access_key"], str(tmp_path / "ca.pem"))
+        s3.put_bucket_policy(Bucket="box", Policy=policy(statement("pub/images/*")).decode())
+        with pytest.raises(ClientError, match="needs the right PUBLISH"):
+            s3.put_bucket_policy(Bucket="box", Policy=policy(statement("pub*")).decode())
+        assert "policy" not in fleet.cli("grants", "--public").stdout
+
+
 @pytest.mark.full
 def test_a_restored_cluster_serves_it_until_the_workload_is_removed(tmp_path):
     with up(tmp_path / "first") as (_, _, fleet):
@@ -130,11 +148,10 @@ def test_a_restored_cluster_serves_it_until_the_workload_is_removed(tmp_path):
 
 
 def test_grants_names_the_other_sources():
-    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::logos/a/*"}
     with running_fleet(1) as fleet:
         s3 = boto3.client("s3", endpoint_url=fleet.cluster.nodes[0]["webhdfs"], **KEYS)
         s3.create_bucket(Bucket="logos", ACL="public-read")
-        s3.put_bucket_policy(Bucket="logos", Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+        s3.put_bucket_policy(Bucket="logos", Policy=policy(statement(Resource="arn:aws:s3:::logos/a/*")).decode())
         s3.put_object(Bucket="logos", Key="b", ACL="public-read")
         lines = fleet.cli("grants", "--public", "--cluster", fleet.hosts).stdout.splitlines()[2:]
     assert [" ".join(line.split()) for line in lines] == [

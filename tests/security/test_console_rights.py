@@ -23,7 +23,8 @@ ROUTE_CALLERS = {
         access-keys/create access-keys/list access-keys/revoke
         coordination/sessions coordination/session coordination/watch-counts coordination/queues coordination/children""",
     "monitor": "members/list members/progress members/maintenance members/holdings",
-    "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list grants/public
+    "admin": """users/add users/list users/remove users/rotate users/retire users/set-roles grants/change grants/list
+        grants/public
         members/drain members/cancel-drain members/remove members/token members/revoke-tokens erase/key erase/find erase/file
         erase/logs members/maintain members/prefer members/restart problems/report restore/check restore/publish-topic
         settings/list settings/put settings/remove backup/keys

@@ -103,7 +103,9 @@ S3 = boto3.client("s3")
 wide = s3_fixture("module")
 narrow = s3_fixture("class")
 
-@pytest.fixture(scope="session", autouse=True)
+for_the_whole_run = pytest.fixture(scope="session", autouse=True)  # This suite has its own process.
+
+@for_the_whole_run
 def restored():
     yield
     assert os.environ["AWS_CONFIG_FILE"] == "config" and "AWS_ENDPOINT_URL" not in os.environ

@@ -113,7 +113,7 @@ class Listing:
     def _shown(self, key: str, node: Inode, group: str) -> Inode | None:
         """Return the inode for which the key or its common prefix `group` is listed, or None.
 
-        A directory without files proves no common prefix, so the listing goes on to search it for a marker.
+        A directory without files proves no common prefix, so the listing continues to search it for a marker.
         """
         if object_names.STEM in key and (_is_temporary(key) or self._is_content(key)):
             return None

@@ -55,12 +55,21 @@ async def _replace_rules(call: S3Call, action: str, name: str, rules: Rules | No
 # --- policies -------------------------------------------------------------------------------------------------------------------
 
 
+def _repeats_fleet_file(policy: Rules, present: dict[str, Rules]) -> bool:
+    """Return whether a policy would change nothing, as when an application that was written for MinIO sets one at its start."""
+    is_covered = all(public.may_read(present, pattern.removesuffix("*")) for pattern in policy.reads)
+    return is_covered and not policy.lists and stored.POLICY not in present
+
+
 async def put_policy(call: S3Call) -> HttpResponse:
     """PutBucketPolicy: replace the policy."""
     chunks, size = await call.body.take(policies.BYTES_MAX + 1)
     if size > policies.BYTES_MAX:
         raise policies.malformed(f"shorten it to {policies.BYTES_MAX} bytes")
-    await _replace_rules(call, "PutBucketPolicy", stored.POLICY, policies.parse(call.bucket, b"".join(chunks)))
+    policy = policies.parse(call.bucket, b"".join(chunks))
+    may_publish = (grants := call.who.grants) is None or grants.allows(Operation.PUBLISH, bucket_path(call.bucket))
+    if may_publish or not _repeats_fleet_file(policy, await _rules(call)):
+        await _replace_rules(call, "PutBucketPolicy", stored.POLICY, policy)
     return NO_CONTENT
 
 
