@@ -48,10 +48,10 @@ class SweepDeleted(Command, frozen=True, tag=2):
 
 
 class SetPublicPrefixes(Command, frozen=True, tag=3):
-    """A log command with the prefixes of a bucket that the fleet makes public, or b"" for none. It needs feature level 7."""
+    """A log command that changes what the fleet makes public. It applies only in `epoch`, and needs feature level 7."""
 
-    bucket: str
-    value: bytes
+    epoch: int
+    changes: tuple[tuple[str, bytes], ...]  # a bucket and its encoded prefixes, or b"" for none
 
 
 # --- changes that users request -------------------------------------------------------------------------------------------------

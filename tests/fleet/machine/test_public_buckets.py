@@ -26,13 +26,20 @@ class Site(Shop):
         self.files = Joined()
         self.files.do(MakeDirectories(SUPER, "/pics"))
 
-    def public(self, bucket="pics"):
-        """Let a leader that remembers nothing reconcile, and return the public patterns."""
+    def planned(self):
+        """Return the commands of a leader that remembers nothing."""
         buckets = PublicBuckets(self.machine, self.files.public)
-        changed = [table.keys() for table in buckets.tables]
-        for command in buckets.plan(changed, 0)[0]:
-            assert self.files.apply(1, STAMPS, command.encoded(), True).is_done
-        assert buckets.plan(changed, 0)[0] == []
+        return buckets.plan([table.keys() for table in buckets.tables], 0)[0]
+
+    def commit(self, commands):
+        return all([self.files.apply(1, STAMPS, command.encoded(), True).is_done for command in commands])
+
+    def public(self, bucket="pics", late=()):
+        """Reconcile, then apply the `late` commands, and return the public patterns."""
+        for _ in range(2):
+            assert self.commit(self.planned())
+        assert self.planned() == []
+        self.commit(late)
         directory = self.files.public.directory(bucket)
         return directory and [each.pattern for each in exposures(bucket, directory)]
 
@@ -123,3 +130,18 @@ def test_a_cluster_with_an_older_node_refuses_the_key():
     site.level = 6
     (refusal,) = call(site, user("/pics"), "fleet.apply", specs=[sharing("a", "")]).refusals
     assert refusal.key == "bucket_public" and "level 7" in refusal.reason
+
+
+@pytest.mark.parametrize("prefixes", [(), ("a/",)])
+@pytest.mark.parametrize("steps", range(3))
+def test_a_late_or_repeated_command_publishes_nothing(prefixes, steps):
+    site = Site()
+    site.do(Apply((sharing("a", *prefixes),)))
+    before = site.public()
+    site.do(Apply((sharing("a", ""),)))
+    late = site.planned()
+    for _ in range(steps):
+        site.commit(site.planned())
+        late += site.planned()
+    site.do(Apply((sharing("a", *prefixes),)))
+    assert site.public(late=late) == before

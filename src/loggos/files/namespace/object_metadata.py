@@ -29,6 +29,7 @@ LIFECYCLE: Final = "system.s3.lifecycle"  # on a bucket
 RESTORED: Final = "system.s3.restored"  # on an object: when it came back from a backup, which restarts its age
 EXPIRY_SCAN: Final = "system.s3.scan"  # on the root of the uploads
 PUBLISHED: Final = "system.s3.published"  # on the root: the names of the buckets with PUBLIC
+PUBLIC_EPOCH: Final = "system.s3.public-epoch"  # on the root: the number of applied SetPublicPrefixes
 PUBLIC_RULES: Final = (PUBLIC, POLICY, BUCKET_ACL, OBJECT_ACLS)
 RESTORABLE: Final = (
     METADATA,

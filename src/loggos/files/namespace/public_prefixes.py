@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
 from loggos.files.commands import SetPublicPrefixes
 from loggos.files.ids import ROOT
 from loggos.files.namespace import object_metadata as stored
@@ -25,11 +26,19 @@ class PublicPrefixes:
         node = self._tree.resolve([bucket]).node if ROOT in self._tree.directories else None
         return node if isinstance(node, Directory) else None
 
+    def epoch(self) -> int:
+        """Return the epoch that the next command must name."""
+        return int(stored.xattr(self._tree.root, stored.PUBLIC_EPOCH) or 0) if ROOT in self._tree.directories else 0
+
     def apply(self, command: SetPublicPrefixes, index: Index, stamps: Stamps) -> int:
-        """Set or remove the attribute of one bucket."""
-        names = [name for name in self.buckets() if name != command.bucket] + [command.bucket] * bool(command.value)
-        self._store([], stored.PUBLISHED, " ".join(names).encode())
-        self._store([command.bucket], stored.PUBLIC, command.value)
+        """Set or remove the attribute of some buckets, and begin the next epoch."""
+        if command.epoch != self.epoch():
+            raise CommandRejectedError("these public prefixes were planned in an earlier epoch")
+        self._store([], stored.PUBLIC_EPOCH, b"%d" % (command.epoch + 1))
+        for bucket, value in command.changes:
+            names = [name for name in self.buckets() if name != bucket] + [bucket] * bool(value)
+            self._store([], stored.PUBLISHED, " ".join(names).encode())
+            self._store([bucket], stored.PUBLIC, value)
         return 0
 
     def _store(self, names: list[str], attribute: str, value: bytes) -> None:

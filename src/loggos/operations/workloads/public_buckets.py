@@ -14,7 +14,8 @@ from loggos.fleet.workloads import WorkloadSpec
 from loggos.node.controller import Changed
 
 CHECK_MS: Final = 5_000  # finds a bucket that a user has created again; watching the directories would slow every upload
-IDLE_CHECK_MS: Final = 60_000  # while nothing is public; undoes a late command of a former leader
+STEP_MS: Final = 20  # lets a command commit before the next is planned
+CHANGES_MAX: Final = 16  # bounds the size of a command
 
 
 class PublicBuckets:
@@ -26,8 +27,12 @@ class PublicBuckets:
         self._prefixes = prefixes
         self._specs: list[WorkloadSpec] = []
 
-    def plan(self, changed: Changed, now_ms: int) -> tuple[list[SetPublicPrefixes], int]:
-        """Return a command for each bucket that differs from what the fleet asks for, and when to check again."""
+    def plan(self, changed: Changed, now_ms: int) -> tuple[list[SetPublicPrefixes], int | None]:
+        """Return the next command for the buckets that differ from what the fleet asks for, and when to check again.
+
+        An empty command announces each change by making the epoch odd. A leader ends an odd epoch even if nothing differs, so
+        that a former leader's change cannot arrive later.
+        """
         if any(changed[1:]) or self._specs:
             self._specs = publishers(self._fleet)
         wanted: dict[str, list[str]] = {}
@@ -40,5 +45,9 @@ class PublicBuckets:
                 wanted.setdefault(spec.bucket, []).extend(spec.bucket_public)
                 present[spec.bucket] = stored.xattr(directory, stored.PUBLIC)
         values = {bucket: encode_prefixes(bucket, wanted.get(bucket, ())) for bucket in (*self._prefixes.buckets(), *wanted)}
-        commands = [SetPublicPrefixes(bucket, value) for bucket, value in values.items() if value != present.get(bucket)]
-        return commands, now_ms + (CHECK_MS if self._specs else IDLE_CHECK_MS)
+        changes = tuple([(bucket, value) for bucket, value in values.items() if value != present.get(bucket)])
+        epoch = self._prefixes.epoch()
+        is_announced = epoch % 2 == 1
+        if changes or is_announced:
+            return [SetPublicPrefixes(epoch, changes[:CHANGES_MAX] if is_announced else ())], now_ms + STEP_MS
+        return [], now_ms + CHECK_MS if self._specs else None
