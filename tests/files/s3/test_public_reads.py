@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from loggos.files.objects.public import is_exposed_by_move
 from loggos.files.s3 import policies
 from loggos.files.s3.errors import S3Error
 from loggos.files.s3.router import ROUTES
@@ -188,3 +189,16 @@ async def test_the_reserved_name_of_a_private_object_is_not_public(play):
             assert (await visit(play, f"/box/{spelling}")).status == 404
             for delimiter in ("", "/"):
                 assert (await visit(play, f"/box?list-type=2&prefix={spelling}&delimiter={delimiter}")).all("KeyCount") == ["0"]
+
+
+@s3_story()
+async def test_a_move_that_puts_an_old_acl_into_effect_counts_as_exposing(play):
+    await play.ok("PUT", "/old")
+    for bucket in ("old", "box"):
+        await play.ok("PUT", f"/{bucket}/a", bucket.encode(), PUBLIC)
+    await play.do("PUT", "/old", "RENAME", destination="/closed")
+    assert (await visit(play, "/closed/a")).error == DENIED
+    await play.do("PUT", "/closed/a", "RENAME", destination="/box/b")
+    assert (await visit(play, "/box/b")).body == b"old"
+    moves = ("/closed/a", "/box/b"), ("/closed", "/box"), ("/box/mode-750/a", "/box/b"), ("/box/a", "/box/b")
+    assert [is_exposed_by_move(play.machine.tree, *each) for each in moves] == [True, True, True, False]

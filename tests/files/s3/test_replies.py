@@ -32,3 +32,20 @@ async def test_a_deleted_public_object_does_not_make_the_policy_status_public(pl
 async def test_parameters_that_ask_for_nothing_are_accepted_in_a_write(play):
     for query in ("versionId=NULL", "x-id="):
         await play.ok("PUT", f"/box/a?{query}")
+
+
+@s3_story()
+async def test_invalid_settings_get_the_codes_of_amazon(play):
+    acl = (await play.ok("GET", "/box?acl")).body
+    ownership = b"<OwnershipControls><Rule><ObjectOwnership>Nobody</ObjectOwnership></Rule></OwnershipControls>"
+    enforced = {"x-amz-acl": "public-read", "x-amz-object-ownership": "BucketOwnerEnforced"}
+    cases = [
+        ("MissingSecurityHeader", "/box?acl"),
+        ("UnexpectedContent", "/box?acl", acl, {"x-amz-acl": "private"}),
+        ("MalformedACLError", "/box?acl", acl[:-1]),
+        ("MalformedACLError", "/box?acl", acl.replace(b"FULL_CONTROL", b"SOME")),
+        ("MalformedXML", "/box?ownershipControls", ownership),
+        ("InvalidBucketAclWithObjectOwnership", "/other", b"", enforced),
+        ("InvalidArgument", "/box/a", b"", {"x-amz-tagging": "k=1&k=2"}),
+    ]
+    assert [(await play.s3("PUT", *request)).error for _, *request in cases] == [(400, code) for code, *_ in cases]

@@ -1,10 +1,16 @@
-"""A restore stores only the settings that every node can read."""
+"""A restore stores a bucket's settings, but only those that every node can read."""
 
+from unittest.mock import MagicMock
+
+from loggos.files.commands import MakeDirectories, SetPublicPrefixes
 from loggos.files.namespace import object_metadata as stored
-from loggos.files.objects.public import Rules
+from loggos.files.objects.public import Rules, encode_prefixes
 from loggos.node.startup import MemberComponents
 from loggos.node.state_machine_registry import StateMachineRegistry
+from loggos.operations.partial_restore.files import restore_path
+from tests.files.namespace.kit import STAMPS, SUPER, Joined
 from tests.files.s3.kit import s3_story
+from tests.files.s3.test_public_reads import DENIED, PUBLIC, policy, statement, visit
 
 
 async def is_restored(play, path, name, value):
@@ -32,3 +38,47 @@ async def test_public_access_waits_for_the_upgrade(play):
     assert not await is_restored(play, "/box/a", stored.METADATA, stored.encode(public))
     assert not await is_restored(play, "/box", stored.POLICY, stored.encode(Rules("box")))
     assert await is_restored(play, "/box/a", stored.METADATA, stored.encode(stored.ObjectMetadata()))
+
+
+def backup_with_bucket(xattrs=()):
+    machine = Joined()
+    machine.do(MakeDirectories(SUPER, "/box"))
+    machine.tree.update(machine.tree.resolve(["box"]), xattrs=xattrs)
+    return machine
+
+
+async def restore(play, machine, path, target):
+    """The client of a restore blocks, so its requests are recorded, and then sent to the simulated cluster."""
+    fs = MagicMock(isdir=lambda path: False, exists=lambda path: False)
+    fs.api.status = fs.api.look = lambda path: {"fileId": 1}
+    fs.api.rename = lambda old, new: fs.api.set("RENAME", old, destination=new)
+    restore_path(MagicMock(load=lambda empty: machine), fs, path, target)
+    for (op, each), options in fs.api.set.call_args_list:
+        if "body" in options:
+            await play.do("PUT", each, op, b"".join(options["body"].pieces()))
+        else:
+            await play.do("PUT", each, op, **options)
+
+
+@s3_story()
+async def test_a_restored_bucket_is_public_only_under_its_own_name(play):
+    await play.ok("PUT", "/box/a", headers=PUBLIC)
+    await play.ok("PUT", "/box?acl", headers=PUBLIC)
+    await play.ok("PUT", "/box?policy", policy(statement()))
+    backup = backup_with_bucket(xattrs := play.machine.public.directory("box").xattrs)
+    await play.do("DELETE", "/box", "DELETE", recursive="true")
+    await restore(play, backup, "/box", "/box")
+    assert dict(play.machine.public.directory("box").xattrs) == dict(xattrs)
+    assert (await visit(play, "/box")).status == 200
+    await restore(play, backup, "/box", "/copy")
+    assert (await visit(play, "/copy")).error == DENIED
+
+
+@s3_story()
+async def test_a_restore_leaves_the_public_prefixes_to_the_fleet(play):
+    backup = backup_with_bucket()
+    backup.public.apply(SetPublicPrefixes(0, (("box", encode_prefixes("box", [""])),)), 1, STAMPS)
+    await play.ok("DELETE", "/box")
+    await restore(play, backup, "/", "/all")
+    await restore(play, backup, "/box", "/box")
+    assert (await visit(play, "/box/a")).error == DENIED

@@ -123,6 +123,8 @@ ALLOWED = [
     # --- The reference leaves it open, and Loggos replies as the named test of ceph/s3-tests requires ---------------------------
     Allowed("test_lifecycle_invalid_status requires this code.",
             "PutBucketLifecycle .*<Status>On<", "status", "400 MalformedXML", "400 InvalidArgument"),
+    Allowed("Amazon S3 treats a repeated key in x-amz-tagging as an invalid header.",
+            "PutObject .*a=1&a=2", "status", "400 InvalidArgument", "400 InvalidTag"),
     Allowed("test_put_excess_tags requires this code.",
             "PutObjectTagging .*<Key>10<", "status", "400 InvalidTag", "400 BadRequest"),
     Allowed("test_multipart_upload_empty requires this code. Amazon replies as MinIO does.",

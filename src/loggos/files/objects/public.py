@@ -79,7 +79,10 @@ def is_exposed_by_move(tree: InodeTree, source: str, target: str) -> bool:
     """Return whether moving the path `source` to or into `target` could let anyone read data that was private."""
     if not (names := paths.split(target)) or (directory := tree.resolve(names[:1]).node) is None:
         return False
-    reads = [each for name, rules in rules_of(names[0], directory).items() if name != stored.OBJECT_ACLS for each in rules.reads]
+    sources = rules_of(names[0], directory)
+    if sources.pop(stored.OBJECT_ACLS, None) and (len(names) == 1 or paths.parent(source) != paths.parent(target)):
+        return True  # A file may have a public ACL that its bucket or its directory's mode keeps from taking effect.
+    reads = [each for rules in sources.values() for each in rules.reads]
     if len(names) == 1:
         return bool(reads)
     if paths.parent(source) == paths.parent(target):  # as in an atomic write. Another directory's mode may keep it private.

@@ -17,6 +17,7 @@ _GRANT_READ: Final = "x-amz-grant-read"
 HEADERS: Final = (ACL_HEADER, _GRANT_READ)
 _PRIVATE: Final = ("", "private", "bucket-owner-full-control", "bucket-owner-read")
 _OTHERS: Final = ("public-read-write", "authenticated-read", "aws-exec-read", "log-delivery-write")
+_PERMISSIONS: Final = ("FULL_CONTROL", "READ", "READ_ACP", "WRITE", "WRITE_ACP")
 _ALL_USERS: Final = "http://acs.amazonaws.com/groups/global/AllUsers"
 _LEVELS: Final = (
     ("Owner", "AccessControlList"),
@@ -49,9 +50,15 @@ def is_public_in_headers(headers: Mapping[str, str]) -> bool:
 
 async def is_public_in_request(call: S3Call, owner: str) -> bool:
     """Like `is_public_in_headers`, for a request that may have the ACL in its body instead."""
-    root = await documents.read(call.body, "AccessControlPolicy", *_LEVELS)
+    try:
+        root = await documents.read(call.body, "AccessControlPolicy", *_LEVELS)
+        if any(each.findtext("Permission") not in _PERMISSIONS for each in root.iter("Grant")):
+            raise documents.malformed(f"give each Grant one of the permissions {', '.join(_PERMISSIONS)}")
+    except S3Error as error:
+        raise (S3Error(400, "MalformedACLError", error.reason) if error.code == "MalformedXML" else error) from None
     if bool(len(root)) == any(call.headers.get(name) for name in HEADERS):
-        raise S3Error(400, "InvalidRequest", "The request needs exactly one ACL: send it either in a header or in the body")
+        code = "UnexpectedContent" if len(root) else "MissingSecurityHeader"
+        raise S3Error(400, code, "The request needs exactly one ACL: send it either in a header or in the body")
     grants = {
         (each.findtext("Grantee/URI") or each.findtext("Grantee/ID") or "another user", each.findtext("Permission", ""))
         for each in root.findall("AccessControlList/Grant")

@@ -95,10 +95,10 @@ async def get_policy_status(call: S3Call) -> HttpResponse:
 # --- ACLs -----------------------------------------------------------------------------------------------------------------------
 
 
-def _check_acls_enabled(ownership: bytes) -> None:
+def _check_acls_enabled(ownership: bytes, code: str = "AccessControlListNotSupported") -> None:
     if ownership == ACLS_DISABLED:
         reason = "The bucket's object ownership is BucketOwnerEnforced, which disables ACLs: use a bucket policy"
-        raise S3Error(400, "AccessControlListNotSupported", reason)
+        raise S3Error(400, code, reason)
 
 
 async def _admit_public_object(call: S3Call, action: str) -> bool:
@@ -181,9 +181,9 @@ async def put_bucket_acl(call: S3Call) -> HttpResponse:
 # --- switches -------------------------------------------------------------------------------------------------------------------
 
 
-def _parse_ownership(text: str) -> bytes:
+def _parse_ownership(text: str, code: str) -> bytes:
     if (name := _OWNERSHIPS.get(text.strip().lower())) is None:
-        raise S3Error(400, "InvalidArgument", f"The object ownership is invalid: send one of {', '.join(_OWNERSHIPS.values())}")
+        raise S3Error(400, code, f"The object ownership is invalid: send one of {', '.join(_OWNERSHIPS.values())}")
     return name.encode()
 
 
@@ -191,9 +191,9 @@ async def settings_at_creation(call: S3Call) -> dict[str, bytes]:
     """Return the settings that the headers of CreateBucket ask for. Raises S3Error unless the user may make them."""
     wanted = {}
     if OWNERSHIP_HEADER in call.headers and settings.are_available(call.store):  # Before that, there are no ACLs to disable.
-        wanted[stored.OWNERSHIP] = _parse_ownership(call.headers[OWNERSHIP_HEADER])
+        wanted[stored.OWNERSHIP] = _parse_ownership(call.headers[OWNERSHIP_HEADER], "InvalidArgument")
     if acls.is_public_in_headers(call.headers):
-        _check_acls_enabled(wanted.get(stored.OWNERSHIP, b""))
+        _check_acls_enabled(wanted.get(stored.OWNERSHIP, b""), "InvalidBucketAclWithObjectOwnership")
         await _require_publishing(call, "CreateBucket", ("*",))
         await settings.require_level(call.store)
         wanted[stored.BUCKET_ACL] = stored.encode(Rules(call.bucket, lists=("*",)))
@@ -210,7 +210,8 @@ async def _replace_ownership(call: S3Call, action: str, ownership: bytes) -> Non
 async def put_ownership(call: S3Call) -> HttpResponse:
     """PutBucketOwnershipControls: disable or enable all ACLs in the bucket. No file gets another owner."""
     root = await documents.read(call.body, "OwnershipControls", ("Rule",), ("ObjectOwnership",))
-    await _replace_ownership(call, "PutBucketOwnershipControls", _parse_ownership(root.findtext("Rule/ObjectOwnership", "")))
+    ownership = _parse_ownership(root.findtext("Rule/ObjectOwnership", ""), "MalformedXML")
+    await _replace_ownership(call, "PutBucketOwnershipControls", ownership)
     return HttpResponse()
 
 

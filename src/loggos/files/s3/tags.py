@@ -54,7 +54,10 @@ async def to_store(call: S3Call) -> Headers:
     """Return the stored header for the tags of an upload, if it has any. Raises S3Error."""
     if not (header := call.headers.get(TAGS_HEADER, "").strip("&")):
         return ()
-    tags = _checked(decode_tags(header.encode("latin-1").decode(errors="replace")), OBJECT_TAGS_MAX)
+    tags = decode_tags(header.encode("latin-1").decode(errors="replace"))
+    if len(dict(tags)) < len(tags):
+        raise S3Error(400, "InvalidArgument", f"{TAGS_HEADER} repeats a key: send each key once")
+    tags = _checked(tags, OBJECT_TAGS_MAX)
     await settings.require_level(call.store)
     return ((TAGS_HEADER, encode_tags(tags)),)
 

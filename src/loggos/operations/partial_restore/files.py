@@ -101,6 +101,8 @@ def restore_path(backup: BackupReader, fs: LoggosFileSystem, path: str, target: 
         restored = copy_files(source, fs, [(each, node) for each, node in entries if isinstance(node, File)])
         for each, node in reversed(directories):
             set_attributes(fs, each, node)
+    if target == path:  # Public rules belong to a bucket's name, and the rename would have removed them.
+        _set_s3_metadata(fs, target, [each for each in top.xattrs if each[0] in object_metadata.PUBLIC_RULES])
     return restored
 
 
@@ -175,13 +177,16 @@ def write_edited_file(fs: LoggosFileSystem, path: str, original: File, content: 
     write_file(fs, path, replace(original, xattrs=object_metadata.without_digests(original)), [content])
 
 
+def _set_s3_metadata(fs: LoggosFileSystem, path: str, xattrs: Iterable[tuple[str, bytes]]) -> None:
+    if restorable := {name: value for name, value in xattrs if name in object_metadata.RESTORABLE}:
+        encoded = object_metadata.encode(restorable)
+        fs.api.set("RESTORES3METADATA", path, body=RequestBody(len(encoded), lambda: [encoded]), data=True)
+
+
 def set_attributes(fs: LoggosFileSystem, path: str, original: Inode) -> None:
     """Give a path the S3 metadata, extended attributes, times, quotas, permissions and owner of `original`."""
-    xattrs = dict(original.xattrs)
-    if of_s3 := {name: xattrs.pop(name) for name in object_metadata.RESTORABLE if name in xattrs}:
-        encoded = object_metadata.encode(of_s3)
-        fs.api.set("RESTORES3METADATA", path, body=RequestBody(len(encoded), lambda: [encoded]), data=True)
-    for name, value in xattrs.items():
+    _set_s3_metadata(fs, path, [each for each in original.xattrs if each[0] not in object_metadata.PUBLIC_RULES])
+    for name, value in [each for each in original.xattrs if not each[0].startswith(object_metadata.METADATA)]:
         fs.api.set("SETXATTR", path, **{"xattr.name": name, "xattr.value": f"0s{base64.urlsafe_b64encode(value).decode()}"})
     fs.api.set("SETTIMES", path, modificationtime=original.modified_ms, accesstime=original.accessed_ms)
     if isinstance(original, Directory) and (original.name_quota, original.space_quota) != (None, None):
