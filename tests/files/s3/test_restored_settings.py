@@ -1,6 +1,6 @@
 """A restore stores a bucket's settings, but only those that every node can read."""
 
-from unittest.mock import MagicMock
+from types import SimpleNamespace
 
 from loggos.files.commands import MakeDirectories, SetPublicPrefixes
 from loggos.files.namespace import object_metadata as stored
@@ -47,13 +47,26 @@ def backup_with_bucket(xattrs=()):
     return machine
 
 
+class RecordingClient:
+    """The real client blocks, so a restore's requests are recorded, and then sent to the simulated cluster."""
+
+    def __init__(self):
+        self.api = self
+        self.requests = []
+        self.status = self.look = lambda path: {"fileId": 1}
+        self.isdir = self.exists = self.makedirs = self.delete = self.chmod = self.chown = lambda *arguments, **options: False
+
+    def set(self, op, path, **options):
+        self.requests.append((op, path, options))
+
+    def rename(self, old, new):
+        self.set("RENAME", old, destination=new)
+
+
 async def restore(play, machine, path, target):
-    """The client of a restore blocks, so its requests are recorded, and then sent to the simulated cluster."""
-    fs = MagicMock(isdir=lambda path: False, exists=lambda path: False)
-    fs.api.status = fs.api.look = lambda path: {"fileId": 1}
-    fs.api.rename = lambda old, new: fs.api.set("RENAME", old, destination=new)
-    restore_path(MagicMock(load=lambda empty: machine), fs, path, target)
-    for (op, each), options in fs.api.set.call_args_list:
+    backup = SimpleNamespace(load=lambda empty: machine, manifest=SimpleNamespace(blocks=()))
+    restore_path(backup, client := RecordingClient(), path, target)
+    for op, each, options in client.requests:
         if "body" in options:
             await play.do("PUT", each, op, b"".join(options["body"].pieces()))
         else:

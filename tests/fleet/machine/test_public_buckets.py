@@ -32,12 +32,12 @@ class Site(Shop):
         return buckets.plan([table.keys() for table in buckets.tables], 0)[0]
 
     def commit(self, commands):
-        return all([self.files.apply(1, STAMPS, command.encoded(), True).is_done for command in commands])
+        return [self.files.apply(1, STAMPS, command.encoded(), True).is_done for command in commands]
 
     def public(self, bucket="pics", late=()):
         """Reconcile, then apply the `late` commands, and return the public patterns."""
         for _ in range(2):
-            assert self.commit(self.planned())
+            assert all(self.commit(self.planned()))
         assert self.planned() == []
         self.commit(late)
         directory = self.files.public.directory(bucket)
