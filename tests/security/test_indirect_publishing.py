@@ -30,9 +30,7 @@ def lender(secured):
         s3.put_bucket_ownership_controls(**BUCKET, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]})
 
 
-def test_a_user_cannot_move_what_it_may_not_read_into_a_public_prefix(secured, lender, request):
-    lender.put_bucket_ownership_controls(**BUCKET, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]})
-    request.addfinalizer(lambda: lender.delete_bucket_ownership_controls(**BUCKET))  # Another test stores a public ACL.
+def test_a_user_cannot_move_what_it_may_not_read_into_a_public_prefix(secured, lender):
     rights = [(each, ResourceType.FILE, "/lent") for each in (Operation.CREATE, Operation.WRITE, Operation.DELETE)]
     mover = secured.add_user("blind-mover", *rights)
 

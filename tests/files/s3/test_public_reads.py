@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from loggos.files.objects.public import is_exposed_by_move
 from loggos.files.s3 import policies
 from loggos.files.s3.errors import S3Error
 from loggos.files.s3.router import ROUTES
@@ -192,13 +191,15 @@ async def test_the_reserved_name_of_a_private_object_is_not_public(play):
 
 
 @s3_story()
-async def test_a_move_that_puts_an_old_acl_into_effect_counts_as_exposing(play):
+async def test_an_acl_counts_only_under_the_key_for_which_it_was_set(play):
     await play.ok("PUT", "/old")
-    for bucket in ("old", "box"):
-        await play.ok("PUT", f"/{bucket}/a", bucket.encode(), PUBLIC)
-    await play.do("PUT", "/old", "RENAME", destination="/closed")
-    assert (await visit(play, "/closed/a")).error == DENIED
-    await play.do("PUT", "/closed/a", "RENAME", destination="/box/b")
-    assert (await visit(play, "/box/b")).body == b"old"
-    moves = ("/closed/a", "/box/b"), ("/closed", "/box"), ("/box/mode-750/a", "/box/b"), ("/box/a", "/box/b")
-    assert [is_exposed_by_move(play.machine.tree, *each) for each in moves] == [True, True, True, False]
+    for target in ("/old/a", "/box/b", "/box/folder/c"):
+        await play.ok("PUT", target, b"x", PUBLIC)
+    for source, target in ("/old/a", "/box/a"), ("/box/b", "/box/renamed"), ("/box/folder", "/box/moved"):
+        await play.do("PUT", source, "RENAME", destination=target)
+    for key in ("a", "renamed", "moved/c"):
+        assert (await visit(play, f"/box/{key}")).error == DENIED
+        assert (await play.ok("GET", f"/box/{key}?acl")).all("Permission") == ["FULL_CONTROL"]
+    await play.do("PUT", "/box/renamed", "RENAME", destination="/box/b")
+    await play.ok("PUT", "/box/b/below")  # This renames the file, but its key stays.
+    assert (await visit(play, "/box/b")).body == b"x"

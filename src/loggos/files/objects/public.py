@@ -6,6 +6,7 @@ A pattern is a key, or a prefix followed by `*`. It is compared with the same de
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -17,7 +18,6 @@ from loggos.files.namespace import object_names, paths
 from loggos.files.namespace.inodes import Inode
 from loggos.files.namespace.tree import InodeTree
 
-PUBLIC_READ: Final = "public-read"
 ACLS_DISABLED: Final = b"BucketOwnerEnforced"  # a value of stored.OWNERSHIP
 _SOURCES: Final = {
     stored.PUBLIC: "fleet file",
@@ -64,10 +64,21 @@ def _matches(patterns: Iterable[str], key: str) -> bool:
     return any(key.startswith(pattern[:-1]) if pattern.endswith("*") else key == pattern for pattern in patterns)
 
 
+def acl_for(bucket: str, key: str) -> str:
+    """Return the stored form of an object's ACL `public-read`. It names the key, so moving the file publishes no other."""
+    return hashlib.blake2b(f"{bucket}/{key}".encode(), digest_size=16).hexdigest()
+
+
+def has_public_acl(rules: dict[str, Rules], key: str, headers: stored.Headers) -> bool:
+    """Return whether the ACL among an object's stored headers lets anyone read it under this key."""
+    mark = rules.get(stored.OBJECT_ACLS)
+    return mark is not None and (stored.ACL_HEADER, acl_for(mark.bucket, key)) in headers
+
+
 def may_read(rules: dict[str, Rules], key: str, headers: stored.Headers = ()) -> bool:
     """Return whether anyone may read the object with this key and these stored headers."""
-    has_acl = (stored.ACL_HEADER, PUBLIC_READ) in headers
-    return any(_matches(each.reads, key) for name, each in rules.items() if has_acl or name != stored.OBJECT_ACLS)
+    by_pattern = any(_matches(each.reads, key) for name, each in rules.items() if name != stored.OBJECT_ACLS)
+    return by_pattern or has_public_acl(rules, key, headers)
 
 
 def may_list(rules: dict[str, Rules], prefix: str) -> bool:
@@ -79,10 +90,7 @@ def is_exposed_by_move(tree: InodeTree, source: str, target: str) -> bool:
     """Return whether moving the path `source` to or into `target` could let anyone read data that was private."""
     if not (names := paths.split(target)) or (directory := tree.resolve(names[:1]).node) is None:
         return False
-    sources = rules_of(names[0], directory)
-    if sources.pop(stored.OBJECT_ACLS, None) and (len(names) == 1 or paths.parent(source) != paths.parent(target)):
-        return True  # A file may have a public ACL that its bucket or its directory's mode keeps from taking effect.
-    reads = [each for rules in sources.values() for each in rules.reads]
+    reads = [each for name, rules in rules_of(names[0], directory).items() if name != stored.OBJECT_ACLS for each in rules.reads]
     if len(names) == 1:
         return bool(reads)
     if paths.parent(source) == paths.parent(target):  # as in an atomic write. Another directory's mode may keep it private.

@@ -7,12 +7,12 @@ from typing import Final
 
 from loggos.files.http import HttpResponse
 from loggos.files.namespace.object_metadata import ACL_HEADER
-from loggos.files.objects.public import PUBLIC_READ
 from loggos.files.s3 import documents
 from loggos.files.s3.call import S3Call
 from loggos.files.s3.documents import document, element, fields
 from loggos.files.s3.errors import S3Error
 
+PUBLIC_READ: Final = "public-read"
 _GRANT_READ: Final = "x-amz-grant-read"
 HEADERS: Final = (ACL_HEADER, _GRANT_READ)
 _PRIVATE: Final = ("", "private", "bucket-owner-full-control", "bucket-owner-read")

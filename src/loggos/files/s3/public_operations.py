@@ -12,7 +12,7 @@ from loggos.files.namespace.multipart_ops import UploadInfo
 from loggos.files.objects import public, settings
 from loggos.files.objects.keys import bucket_path, object_path
 from loggos.files.objects.multipart import MultipartUploads
-from loggos.files.objects.public import ACLS_DISABLED, PUBLIC_READ, Rules
+from loggos.files.objects.public import ACLS_DISABLED, Rules
 from loggos.files.s3 import acls, documents, policies
 from loggos.files.s3.call import NO_CONTENT, Route, Routes, S3Call
 from loggos.files.s3.documents import document, element
@@ -122,13 +122,13 @@ async def _admit_public_object(call: S3Call, action: str) -> bool:
 async def acl_to_store(call: S3Call, action: str) -> stored.Headers:
     """Return the header that makes the object of an upload or a copy public, if the request asks for that and may."""
     is_public = acls.is_public_in_headers(call.headers) and await _admit_public_object(call, action)
-    return ((stored.ACL_HEADER, PUBLIC_READ),) if is_public else ()
+    return ((stored.ACL_HEADER, public.acl_for(call.bucket, call.key)),) if is_public else ()
 
 
 async def upload_to_continue(call: S3Call, action: str) -> UploadInfo:
     """Return the request's multipart upload. If its ACL is public, adding to it needs the rights that starting it did."""
     upload = await MultipartUploads(call.store).find(call.who.by, call.bucket, call.key, call.parameters["uploadId"])
-    if (stored.ACL_HEADER, PUBLIC_READ) in upload.headers:
+    if stored.ACL_HEADER in dict(upload.headers):
         await call.who.require(action, object_path(call.bucket, call.key), *_TO_PUBLISH)
     return upload
 
@@ -144,16 +144,16 @@ async def admit_completion(call: S3Call) -> None:
 
 async def get_object_acl(call: S3Call) -> HttpResponse:
     """GetObjectAcl: return the owner, and whether the object's own ACL lets anyone read it."""
-    has_acls = stored.OBJECT_ACLS in await _rules(call)
+    rules = await _rules(call)
     info = await call.store.stat(call.who.by, call.bucket, call.key)
-    return acls.describe(info.owner, has_acls and (stored.ACL_HEADER, PUBLIC_READ) in info.stored_headers)
+    return acls.describe(info.owner, public.has_public_acl(rules, call.key, info.stored_headers))
 
 
 async def put_object_acl(call: S3Call) -> HttpResponse:
     """PutObjectAcl: make an object public or private."""
     info = await call.store.stat(call.who.by, call.bucket, call.key)
     if await acls.is_public_in_request(call, info.owner):
-        value = PUBLIC_READ
+        value = public.acl_for(call.bucket, call.key)
         is_needed = await _admit_public_object(call, "PutObjectAcl")
     else:
         value = ""
