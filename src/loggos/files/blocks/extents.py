@@ -31,7 +31,10 @@ def count(extents: bytes) -> int:
 
 def length(extents: bytes) -> int:
     """Return the number of bytes of file content that an encoded list of extents (ranges of blocks) covers."""
-    return sum([size for _, _, size in unpack(extents)])
+    total = 0
+    for _, _, size in unpack(extents):  # Most files have one extent, for which this is faster than `sum`.
+        total += size
+    return total
 
 
 def coalesce(extents: bytes) -> bytes:

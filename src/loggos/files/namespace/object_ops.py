@@ -147,7 +147,7 @@ class ObjectOps:
         """
         resolved = self.resolve(by, path)
         node = resolved.node
-        current = self.object_at(resolved, path)
+        current = None if node is None else self.object_at(resolved, path)
         if self._has_flat_keys:
             resolved = self._target(by, path, resolved, as_file or space > 0)
             node = resolved.node
@@ -264,8 +264,7 @@ class ObjectOps:
         space = extents.length(content) * change.creation.replication
         resolved = self.check_put(change.by, change.path, change.condition, space)
         self.check_bucket_quota(resolved, space - usage(resolved.node).space)
-        is_file = self._has_flat_keys and resolved.names[-1] == object_names.OBJECT
-        if change.path.endswith("/") and not is_file:
+        if change.path.endswith("/") and not (self._has_flat_keys and resolved.names[-1] == object_names.OBJECT):
             self._put_marker(change, resolved, origin)
         else:
             self.publish(change.by, resolved, change.creation, content, change.metadata, origin.now_ms)

@@ -41,6 +41,10 @@ def bucket_path(bucket: str, is_new: bool = False) -> str:
 
 def _first_problem(key: str) -> tuple[int, str]:
     """Return the index of the key's first component that cannot be stored and the reason, which is "" if there is none."""
+    if 0 < len(key) <= NAME_BYTES_MAX and key.isascii() and key.isprintable():
+        is_ordinary = "/." not in f"/{key}" and key.count("/") < PATH_DEPTH_MAX - 1  # Every reserved name begins with a dot.
+        if is_ordinary:
+            return 0, ""
     is_illegal = has_illegal_character(key)
     for index, name in enumerate(key.removesuffix("/").split("/", PATH_DEPTH_MAX)):
         if index == PATH_DEPTH_MAX - 1:

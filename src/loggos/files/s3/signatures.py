@@ -230,7 +230,8 @@ def _canonical_headers(headers: Mapping[str, str], names: str) -> str:
     required = ["host", *[name for name in headers if name[:6] == "x-amz-" and name != PAYLOAD_HASH]]
     if unsigned := ", ".join([name for name in required if name not in signed]):
         raise access_denied(f"These headers are not signed: {unsigned}. Sign them, or leave them out", HeadersNotSigned=unsigned)
-    return _BLANKS.sub(" ", "".join([f"{name}:{headers.get(name, '')}\n" for name in signed])) + f"\n{names}"
+    lines = "".join([f"{name}:{headers.get(name, '')}\n" for name in signed])
+    return (_BLANKS.sub(" ", lines) if "  " in lines or "\t" in lines else lines) + f"\n{names}"
 
 
 def _texts(timestamp: str, scope: str, method: str, path: str, query: _Query, tail: str) -> tuple[bytes, ...]:

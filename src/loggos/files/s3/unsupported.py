@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
+from functools import lru_cache
 from typing import Final
 
 from loggos.files.s3.errors import S3Error
@@ -66,10 +67,15 @@ def check_parameters(method: str, key: str, parameters: Mapping[str, str], accep
                 raise not_implemented(f"The parameter ?{name:.64} of this {method} request")
 
 
+@lru_cache(64)
+def _is_significant(header: str) -> bool:
+    return _SIGNIFICANT_HEADER.match(header) is not None
+
+
 def check_headers(method: str, headers: Mapping[str, str], accepted: Collection[str]) -> None:
     """Raise S3Error for a header that must not be ignored, unless the operation reads it."""
     for name, value in headers.items():
-        is_significant = _SIGNIFICANT_HEADER.match(name) or (name in _CONDITIONS and method not in _READS)
+        is_significant = _is_significant(name) or (name in _CONDITIONS and method not in _READS)
         if is_significant and name not in accepted and value.lower() not in _DEFAULTS.get(name, ()):
             raise not_implemented(f"{name}: {value:.64}" if name in _DEFAULTS else f"The header {name:.64} of this request")
     if headers.get(STORAGE_CLASS, "").upper() not in _STORAGE_CLASSES:
