@@ -9,7 +9,7 @@ import os
 import signal
 import ssl
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from time import monotonic
 from typing import Final
@@ -28,6 +28,12 @@ logger = logging.getLogger("loggos.redis")
 HUNG_S: Final = 60.0  # without an answer from Redis
 IDLE_S: Final = 10.0
 SYNC_S: Final = 1.0  # as often as Redis syncs its AOF
+
+
+async def _unless_idle(reading: Awaitable[bytes]) -> bytes:
+    # Python 3.11's wait_for drops a cancellation that coincides with the result, and the launcher would then never exit.
+    async with asyncio.timeout(IDLE_S):
+        return await reading
 
 
 class Launcher:
@@ -94,9 +100,9 @@ class Launcher:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(*FAILURES, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
-            while words := (await asyncio.wait_for(reader.readline(), IDLE_S)).decode().split():
+            while words := (await _unless_idle(reader.readline())).decode().split():
                 if words[0] == "GET":
-                    await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), IDLE_S)
+                    await _unless_idle(reader.readuntil(b"\r\n\r\n"))
                     status = "200 OK" if self._passes("".join(words[1:2])) else "503 Service Unavailable"
                     writer.write(f"HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
                     break
