@@ -82,6 +82,10 @@ def test_saved_rows_are_recorded_in_one_section_that_names_what_is_missing(tmp_p
     assert main.main(words) == main.main([*words, "--only", "files"]) == 0
     text = (tmp_path / "out.md").read_text()
     assert text.count("## headline") == 1 and "not measured for etcd: set50" in text and str(tmp_path) not in text
+    named = [*words, "--section", "the last release"]
+    assert main.main(named) == main.main(named) == 0
+    both = (tmp_path / "out.md").read_text()
+    assert both.startswith(text) and both.count("## headline: the last release") == 1
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ after an interrupt.
 from __future__ import annotations
 
 import math
+import shlex
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -107,6 +108,9 @@ def _headline(
     warmup_percent: Annotated[int, Option(min=0, help="The peers' warm-up, as a percentage of the standard length")] = 100,
     results: Annotated[Path, Option(metavar="DIR", help="Directory in which each row is saved")] = Path("loggos-headline"),
     saved: Annotated[bool, Option("--saved", help="Measure nothing, and report the saved rows")] = False,
+    section: Annotated[
+        str | None, Option(metavar="NAME", help="Name the report, so that --record gives it its own section")
+    ] = None,
     data: Data = None,
     as_json: JsonOption = False,
     record: Record = None,
@@ -123,9 +127,10 @@ def _headline(
         if not saved:
             options = run.Options(results, seconds, repeats, warmup_percent / 100, data, _progress)
             run.measure(catalog.select(only or (), peer or ()), catalog.ROWS, options)
-        return tables.saved_report(results, catalog.ROWS)
+        return tables.saved_report(results, catalog.ROWS, section)
 
-    context.meta["words"] = ["headline"]  # all runs share one section
+    # Runs of different rows and peers share a section.
+    context.meta["words"] = ["headline", "--section", shlex.quote(section)] if section else ["headline"]
     _measure(context, measure_and_report, as_json, record)
 
 

@@ -130,7 +130,7 @@ def record(report: Report, path: Path, command: Sequence[str], today: date | Non
     section = to_markdown(report, " ".join(command), today or date.today())
     text = path.read_text(encoding="utf-8") if path.exists() else HEADER
     opening, *sections = re.split(r"^(?=## )", text, flags=re.MULTILINE)
-    same = [section_key(command_of(one)) == section_key(command) for one in sections]
+    same = [section_key(command_of(one)) == section_key(command_of(section)) for one in sections]
     index = same.index(True) if any(same) else len(sections)
     kept = [one for one, is_same in zip(sections, same, strict=True) if not is_same]
     parts = [opening, *kept[:index], section, *kept[index:]]
