@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -22,7 +22,7 @@ from loggos.files.namespace.object_metadata import Headers, ObjectMetadata
 FLAT_KEYS_LEVEL: Final = 7  # the feature level from which the names of namespace/object_names.py are used
 
 
-class ChangeOrigin(NamedTuple):
+class ChangeOrigin(msgspec.Struct, frozen=True, gc=False):
     """Where and when a file system change was made: the sending node, its process's epoch, and the leader's wall-clock time."""
 
     node: int

@@ -12,6 +12,7 @@ state digests of two releases differ.
 from __future__ import annotations
 
 from itertools import groupby
+from operator import attrgetter
 from typing import Any, ClassVar, Final, Union
 
 import msgspec
@@ -120,7 +121,7 @@ class FilesStateMachine(TableStateMachine):
     EXPIRY: ClassVar[type[ExpiryOps]] = ExpiryOps
 
     def __init__(self) -> None:
-        self.receipts: Table[int, BatchReceipt] = Table(BatchReceipt, lambda receipt: receipt.node)
+        self.receipts: Table[int, BatchReceipt] = Table(BatchReceipt, attrgetter("node"))
         self.bound_locks: Table[int, BoundLock] = Table(BoundLock, lambda bound_locks: bound_locks.token)
         self.ids = ids = IdAllocator()
         self.blocks = blocks = self.BLOCKS()
@@ -162,20 +163,24 @@ class FilesStateMachine(TableStateMachine):
         """
         if not self.is_applicable(batch):
             raise CommandRejectedError("this batch was applied before, or its sender is fenced")
-        changes = [self._decode_change(change) for change in batch.changes]
+        changes = [*map(self._decode_change, batch.changes)]
         scan = self.expiry.last_scan()  # Under a leader whose clock is behind, objects would be old as soon as they are written.
         now_ms = max(stamps.wall_ms, scan.agreed_ms) if scan else stamps.wall_ms
         origin = ChangeOrigin(batch.node, batch.epoch, now_ms, stamps.level)
-        results: tuple[ChangeResult, ...] = ()
+        results: list[ChangeResult] = []
+        rejected = 0
         for group_key, grouped in groupby(changes, batching_key):
-            group = list(grouped)
+            group = [*grouped]
             is_batchable = group_key and len(group) > 1
             if is_batchable and self.contents.write_batch(group, origin):
-                results += (0,) * len(group)
-            else:
-                results += tuple([self._apply_change(change, origin) for change in group])
-        self.receipts.put(replace(self.receipts[batch.node], done=(batch.epoch, batch.serial), results=results))
-        return sum([not isinstance(result, int) for result in results])
+                results += [0] * len(group)
+                continue
+            for change in group:
+                result = self._apply_change(change, origin)
+                results.append(result)
+                rejected += not isinstance(result, int)
+        self.receipts.put(BatchReceipt(batch.node, batch.epoch, (batch.epoch, batch.serial), tuple(results)))
+        return rejected
 
     def is_applicable(self, batch: ChangeBatch) -> bool:
         """Return whether a batch of changes comes from a process that is not fenced, and has not been applied yet."""
@@ -184,7 +189,7 @@ class FilesStateMachine(TableStateMachine):
 
     def _apply_change(self, change: Command, origin: ChangeOrigin) -> ChangeResult:
         try:
-            if isinstance(change, UserChange):
+            if isinstance(change, UserChange) and change.by.token:
                 self.check_lock(change.by.token)
             handlers = self._change_handlers if origin.level >= FLAT_KEYS_LEVEL else self._earlier_handlers
             return handlers[type(change)](change, origin)

@@ -54,9 +54,9 @@ class Joined(FilesStateMachine):
             referred.update(folder.leaves)
             entries = [each for key in folder.leaves for each in tree.leaves[key].entries]
             assert entries == sorted(entries) and len(entries) == folder.children
-            assert all(each in tree.leaf_of(folder, prefix_of(each)).entries for each in entries)
+            assert all(each in tree.seek(folder, prefix_of(each)).leaf.entries for each in entries)
             parts = QuotaUsage(folders=1), *[usage(tree.inode_of(each)) for each in entries]
-            assert usage(folder) == tuple(map(sum, zip(*parts, strict=True)))
+            assert usage(folder) == QuotaUsage(*map(sum, zip(*map(msgspec.structs.astuple, parts), strict=True)))
         for node in [tree.inode_of(each) for leaf in tree.leaves for each in leaf.entries]:
             if isinstance(node, File):
                 assert node.length == extents.length(node.extents)

@@ -59,7 +59,7 @@ class TruncatesUnderSnapshot(SmallFiles):
                 trail, file = self._resolve_writable(change.by, change.path, "TRUNCATE_FILE")
                 begin = name_prefix(paths.split(change.path)[-1])
                 cut = replace(file, extents=extents.subrange(file.extents, 0, change.length), length=change.length)
-                self._tree.replace_entry(self._tree.leaf_of(trail.directories[-1], begin), begin, cut)
+                self._tree.replace_entry(trail.cursor.leaf, begin, cut)
                 return 1
 
 

@@ -66,7 +66,7 @@ async def merge_appends(files: FileService, resolved: ResolvedPath) -> None:
     name = resolved.names[-1]
     if isinstance(file, File) and (first := extents.count(file.extents) - MERGE_EXTENTS) >= 0:
         tail = file.extents[first * extents.SIZE :]
-        leaf = files.machine.tree.leaf_of(resolved.directories[-1], name_prefix(name))
+        leaf = files.machine.tree.seek(resolved.directories[-1], name_prefix(name)).leaf
         sizes = [size for _, _, size in extents.unpack(tail)]
         is_worthwhile = sum(sizes) < MERGE_PACKETS_MAX * files.SIZES.packet and MERGE_GROWTH * sizes[0] <= sum(sizes)
         if is_worthwhile and leaf is not None and file.id not in files.merging_appends:

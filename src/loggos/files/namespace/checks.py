@@ -15,6 +15,7 @@ from loggos.files.namespace.inodes import STICKY, Directory, File, Inode
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 READ, WRITE, EXECUTE = 4, 2, 1
+_INSIDE_SNAPSHOT: Final = f"/{paths.SNAPSHOTS}/"
 _ACTIONS: Final = ("NONE", "EXECUTE", "WRITE", "WRITE_EXECUTE", "READ", "READ_EXECUTE", "READ_WRITE", "ALL")
 
 
@@ -60,7 +61,9 @@ def check_superuser(by: Caller, operation: str) -> None:
 
 def check_traverse(by: Caller, resolved: ResolvedPath) -> None:
     """Check that the caller has execute permission on every ancestor directory."""
-    for depth, directory in enumerate(() if by.is_super else resolved.directories):
+    if by.is_super:
+        return
+    for depth, directory in enumerate(resolved.directories):
         if not acls.allows(directory, by, EXECUTE):
             check_access(by, directory, resolved.path_at(depth), EXECUTE)
 
@@ -71,7 +74,7 @@ def resolve_for_write(tree: InodeTree, by: Caller, path: str, beside: ResolvedPa
     The caller must be able to traverse it, and it must not be inside a snapshot. `beside` is a likely sibling.
     """
     names = paths.split(path)
-    if paths.SNAPSHOTS in names[:-1]:
+    if _INSIDE_SNAPSHOT in path:
         raise FilesError(ErrorKind.READ_ONLY, "Modification on a read-only snapshot is disallowed")
     resolved = tree.resolve(names) if beside is None else tree.resolve_beside(beside, names)
     check_traverse(by, resolved)

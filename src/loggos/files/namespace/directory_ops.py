@@ -24,6 +24,7 @@ from loggos.files.namespace.snapshots import SnapshotManager
 from loggos.files.namespace.tree import InodeTree, ResolvedPath
 
 _OWNER_WRITE_EXECUTE = 0o300
+_MOVE_INTO = RenameMode.MOVE_INTO  # Python 3.11 looks up the members of an enum slowly.
 
 
 class DirectoryOps:
@@ -108,14 +109,18 @@ class DirectoryOps:
         node = checks.require_inode(resolved)
         self._tree.put(resolved, None, now_ms)
         self._tree.release(node)
-        self._path_changed(node, resolved.path, None)
+        self._path_changed(resolved, None)
 
-    def _path_changed(self, node: Inode, old: str, new: str | None) -> None:
-        if isinstance(node, Directory):
+    def _path_changed(self, source: ResolvedPath, target: ResolvedPath | None) -> None:
+        """Update the rows that hold paths at or below `source`, which has moved to `target` or was deleted."""
+        if isinstance(source.node, File) and self._leases.lease_on(source.node) is None:
+            return
+        old = source.path
+        new = None if target is None else target.path
+        if isinstance(source.node, Directory):
             self._snapshots.path_changed(old, new)
             self._abort_multipart_uploads(old)
-        if isinstance(node, Directory) or self._leases.lease_on(node) is not None:
-            self._leases.path_changed(old, new)
+        self._leases.path_changed(old, new)
 
     def _abort_multipart_uploads(self, path: str) -> None:
         """If the directory that has left `path` was a bucket, discard its unfinished uploads (see multipart_ops.py)."""
@@ -133,7 +138,7 @@ class DirectoryOps:
         """
         tree = self._tree
         by = change.by
-        is_lenient = change.onto is RenameMode.MOVE_INTO
+        is_lenient = change.onto is _MOVE_INTO
         source = checks.resolve_for_write(tree, by, change.path)
         target = checks.resolve_for_write(tree, by, change.target, beside=source)
         if is_lenient and isinstance(target.node, Directory) and source.names:
@@ -141,11 +146,11 @@ class DirectoryOps:
         if is_lenient and source.node is not None and source.names and source.names == target.names:
             checks.check_parent_write(by, source)
             return 1
-        if (error := _rename_error(source, target, change.onto is RenameMode.OVERWRITE)) is not None:
+        if (error := _rename_error(source, target, change.onto)) is not None:
             if is_lenient:
                 return 0
             raise error
-        node = checks.require_inode(source)
+        node = source.node
         self._check_move(by, source, target)
         if target.node is not None:
             self.remove(target, origin.now_ms)
@@ -162,10 +167,9 @@ class DirectoryOps:
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:
         """Move an inode and its leases to a free path, without any check."""
         self._tree.move(source, target, now_ms)
-        moved = source.path, target.path
-        self._path_changed(checks.require_inode(source), *moved)
+        self._path_changed(source, target)
         for listener in self.rename_listeners:
-            listener(*moved)
+            listener(source.path, target.path)
 
     def _check_move(self, by: Caller, source: ResolvedPath, target: ResolvedPath) -> None:
         for resolved in (source, target):
@@ -184,28 +188,26 @@ class DirectoryOps:
         checks.check_quotas(target, added.names - removed.names, added.space - removed.space, common)
 
 
-def _rename_error(source: ResolvedPath, target: ResolvedPath, overwrites: bool) -> FilesError | None:
+def _rename_error(source: ResolvedPath, target: ResolvedPath, onto: RenameMode) -> FilesError | None:
     """Return the error that makes this rename impossible for any user, or None."""
-    old = source.path
-    new = target.path
     if source.node is None:
-        return FilesError(ErrorKind.NOT_FOUND, f"rename source {old} is not found.")
+        return FilesError(ErrorKind.NOT_FOUND, f"rename source {source.path} is not found.")
     if not source.names or not target.names:
         return FilesError(ErrorKind.IO, f"rename {'destination' if source.names else 'source'} cannot be the root")
-    if old == new:
-        return FilesError(ErrorKind.EXISTS, f"The source {old} and destination {new} are the same")
-    if paths.is_within(new, old):
-        return FilesError(ErrorKind.IO, f"Rename destination {new} is a directory or file under source {old}")
+    if source.names == target.names:
+        return FilesError(ErrorKind.EXISTS, f"The source {source.path} and destination {target.path} are the same")
+    if source.names == target.names[: len(source.names)]:
+        return FilesError(ErrorKind.IO, f"Rename destination {target.path} is a directory or file under source {source.path}")
     if target.has_file_ancestor:
-        return FilesError(ErrorKind.PARENT_NOT_DIRECTORY, f"rename destination parent {paths.parent(new)} is a file.")
+        return FilesError(ErrorKind.PARENT_NOT_DIRECTORY, f"rename destination parent {paths.parent(target.path)} is a file.")
     if target.parents_missing:
-        return FilesError(ErrorKind.NOT_FOUND, f"rename destination parent {paths.parent(new)} not found.")
+        return FilesError(ErrorKind.NOT_FOUND, f"rename destination parent {paths.parent(target.path)} not found.")
     if target.node is None:
         return None
     if type(target.node) is not type(source.node):
-        return FilesError(ErrorKind.IO, f"Source {old} and destination {new} must both be directories")
-    if not overwrites:
-        return FilesError(ErrorKind.EXISTS, f"rename destination {new} already exists")
+        return FilesError(ErrorKind.IO, f"Source {source.path} and destination {target.path} must both be directories")
+    if onto is not RenameMode.OVERWRITE:
+        return FilesError(ErrorKind.EXISTS, f"rename destination {target.path} already exists")
     if isinstance(target.node, Directory) and target.node.children:
-        return FilesError(ErrorKind.IO, f"rename destination directory is not empty: {new}")
+        return FilesError(ErrorKind.IO, f"rename destination directory is not empty: {target.path}")
     return None

@@ -130,7 +130,7 @@ class FileOps:
         if len({*prefixes} - _RESERVED_PREFIXES) < len(prefixes) or max(map(len, prefixes)) > NAME_BYTES_MAX:
             return False
         has_quota = any(each.name_quota is not None or each.space_quota is not None for each in resolved.directories)
-        return not has_quota and not any(self._tree.has(parent, prefix) for prefix in prefixes)
+        return not has_quota and all(self._tree.seek(parent, prefix).node is None for prefix in prefixes)
 
     def begin(self, change: BeginUpload, origin: ChangeOrigin) -> int:
         """Start an upload and return its lease id. If the file does not exist, an empty placeholder is created."""

@@ -7,7 +7,8 @@ listing order, which compares signed bytes.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -81,7 +82,7 @@ class Leaf(Record, frozen=True):
 Inode = File | Directory
 
 
-class QuotaUsage(NamedTuple):
+class QuotaUsage(msgspec.Struct, frozen=True, gc=False):
     """What an inode or a subtree counts against quotas. `space` is in bytes and includes all replicas."""
 
     files: int = 0
@@ -111,7 +112,7 @@ _BY_SIGN: Final = bytes([0, *range(0x80, 0x100), *range(1, 0x80)])
 _TO_ORDER: Final = bytes.maketrans(_BY_SIGN, bytes(range(256)))
 _FIXARRAY: Final = 0x9  # the first four bits of a MessagePack array of up to 15 items, such as a File
 _encode: Final = msgspec.msgpack.Encoder().encode
-_DECODER: Final[msgspec.msgpack.Decoder[File | int]] = msgspec.msgpack.Decoder(File | int)
+decode_value: Final[Callable[[bytes], File | int]] = msgspec.msgpack.Decoder(File | int).decode  # what follows an entry's name
 
 
 def name_prefix(name: str) -> bytes:
@@ -153,4 +154,4 @@ def from_stored_order(stored: bytes) -> bytes:
 
 def value_of(entry: bytes) -> File | int:
     """Decode what a directory entry refers to: a file's inode, or the key under which a subdirectory's inode is stored."""
-    return _DECODER.decode(entry[entry.index(0) + 1 :])
+    return decode_value(entry[entry.index(0) + 1 :])

@@ -53,7 +53,7 @@ class LeaseManager:
 
     def lease_on(self, file: File) -> WriteLease | None:
         """Return the lease on the file, or None."""
-        return next((self.all[number] for number in self._by_file.of(file.id)), None)
+        return self.all[self._by_file.of(file.id)[0]] if self._by_file.count(file.id) else None
 
     def check_not_leased(self, file: File, path: str, action: str) -> None:
         """Raise FilesError if an upload holds the write lease on `file`. `action` and `path` are for the error message."""

@@ -82,7 +82,9 @@ class MultipartOps:
 
     def resolve(self, *names: str) -> ResolvedPath:
         """Resolve a path in the tree of uploads. The first upload creates that tree, because earlier releases have none."""
-        return self._tree.resolve(names, UPLOADS) if UPLOADS in self._tree.directories else ResolvedPath(names)
+        if UPLOADS not in self._tree.directories:
+            return ResolvedPath(names, [], parents_missing=len(names))
+        return self._tree.resolve(names, UPLOADS)
 
     def buckets(self) -> Iterator[str]:
         """Yield the names of the buckets that have had uploads. The state may change during the iteration."""

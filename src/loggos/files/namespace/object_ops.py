@@ -200,8 +200,7 @@ class ObjectOps:
         """Check that the bucket of `resolved` can take more bytes and names, besides the parts of its unfinished uploads."""
         if UPLOADS in self._tree.directories:
             parts = usage(self._tree.resolve(resolved.names[:1], UPLOADS).node)
-            bucket = ResolvedPath(resolved.names)
-            bucket.directories = resolved.directories[:2]
+            bucket = ResolvedPath(resolved.names, resolved.directories[:2])
             checks.check_quotas(bucket, names + parts.files if names else 0, space + parts.space if space > 0 else 0)
 
     def content_of(self, change: PutObject | PutPart) -> bytes:

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import ClassVar, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from loggos.base.table import Record, Table
@@ -30,6 +32,7 @@ from loggos.files.namespace.inodes import (
     File,
     Inode,
     Leaf,
+    decode_value,
     encode_entry,
     name_of,
     name_prefix,
@@ -47,22 +50,34 @@ class DeletedDirectory(Record, frozen=True):
     key: int
 
 
-class ResolvedPath:
+class Cursor(msgspec.Struct, gc=False):
+    """Where a name is, or belongs, among a directory's entries. It is valid until that directory changes."""
+
+    prefix: bytes  # the encoded name
+    leaf: Leaf | None = None  # None in an empty directory
+    position: int = 0  # of the leaf in the directory
+    offset: int = 0  # of the entry in the leaf
+    node: Inode | None = None
+
+
+class ResolvedPath(msgspec.Struct, gc=False):
     """The result of resolving a path, like HDFS's INodesInPath. It is valid until the tree changes.
 
     - `directories`: the ancestors that exist, starting at the root.
     - `node`: the inode at the path, or None.
-    - `has_file_ancestor`: one of the ancestors is a file.
+    - `cursor`: where the last name is or belongs in its parent, if that exists. A change therefore need not search again.
     - `is_shared`: a snapshot shares a part of the path, which must be copied before it is changed.
+    - `parents_missing`: the number of ancestor directories that do not exist.
+    - `has_file_ancestor`: one of the ancestors is a file.
     """
 
-    __slots__ = ("directories", "has_file_ancestor", "is_shared", "names", "node")
-
-    def __init__(self, names: Sequence[str]) -> None:
-        self.names = names
-        self.directories: list[Directory] = []
-        self.node: Inode | None = None
-        self.has_file_ancestor = self.is_shared = False
+    names: Sequence[str]
+    directories: list[Directory]
+    node: Inode | None = None
+    cursor: Cursor | None = None
+    is_shared: bool = False
+    parents_missing: int = 0
+    has_file_ancestor: bool = False
 
     @property
     def path(self) -> str:
@@ -73,14 +88,11 @@ class ResolvedPath:
         """Return the path of the ancestor at this depth, where the root has depth 0."""
         return paths.join(self.names[:depth])
 
-    @property
-    def parents_missing(self) -> int:
-        """The number of ancestor directories that do not exist."""
-        return len(self.names) - len(self.directories)
-
 
 def _spliced(items: tuple[Item, ...], start: int, end: int, *others: Item) -> tuple[Item, ...]:
-    return items[:start] + others + items[end:]
+    edited = [*items]
+    edited[start:end] = others
+    return tuple(edited)
 
 
 def _entry_span(leaf: Leaf, prefix: bytes) -> tuple[int, int]:
@@ -104,9 +116,9 @@ class InodeTree:
     def __init__(self, ids: IdAllocator, blocks: BlockManager) -> None:
         self._ids = ids
         self._blocks = blocks
-        self.directories: Table[int, Directory] = Table(Directory, lambda directory: directory.key)
-        self.leaves: Table[int, Leaf] = Table(Leaf, lambda leaf: leaf.key)
-        self.deleted: Table[int, DeletedDirectory] = Table(DeletedDirectory, lambda directory: directory.key)
+        self.directories: Table[int, Directory] = Table(Directory, attrgetter("key"))
+        self.leaves: Table[int, Leaf] = Table(Leaf, attrgetter("key"))
+        self.deleted: Table[int, DeletedDirectory] = Table(DeletedDirectory, attrgetter("key"))
 
     # --- reading ---------------------------------------------------------------------------------------------------------------
 
@@ -117,43 +129,46 @@ class InodeTree:
 
     def resolve(self, names: Sequence[str], top: int = ROOT) -> ResolvedPath:
         """Look up the path with the components `names`, starting at the directory `top`: the root or a snapshot's root."""
-        return self._descend(ResolvedPath(names), self.directories[top], names)
+        directories: list[Directory] = []
+        node: Inode | None = self.directories[top]
+        cursor = None
+        is_shared = False
+        for name in names:
+            if not isinstance(node, Directory):
+                missing = len(names) - len(directories)
+                return ResolvedPath(names, directories, None, None, is_shared, missing, has_file_ancestor=node is not None)
+            directories.append(node)
+            cursor = self.seek(node, name_prefix(name))
+            if node.shares or (cursor.leaf is not None and cursor.leaf.shares):
+                is_shared = True
+            node = cursor.node
+        return ResolvedPath(names, directories, node, cursor, is_shared)
 
     def resolve_beside(self, known: ResolvedPath, names: Sequence[str]) -> ResolvedPath:
         """Look up a path from the root. If it has the same parent as `known`, its ancestors are not looked up again."""
-        if known.node is None or known.is_shared or not names or not known.names or names[:-1] != known.names[:-1]:
+        if known.cursor is None or known.is_shared or not names or names[:-1] != known.names[:-1]:
             return self.resolve(names)
-        resolved = ResolvedPath(names)
-        resolved.directories = known.directories[:-1]
-        return self._descend(resolved, known.directories[-1], names[-1:])
+        cursor = self.seek(known.directories[-1], name_prefix(names[-1]))
+        is_shared = cursor.leaf is not None and cursor.leaf.shares > 0
+        return ResolvedPath(names, known.directories, cursor.node, cursor, is_shared)
 
-    def _descend(self, resolved: ResolvedPath, node: Inode | None, names: Sequence[str]) -> ResolvedPath:
-        for name in names:
-            if not isinstance(node, Directory):
-                resolved.has_file_ancestor = node is not None
-                return resolved
-            resolved.directories.append(node)
-            prefix = name_prefix(name)
-            leaf = self.leaf_of(node, prefix)
-            if node.shares or (leaf is not None and leaf.shares):
-                resolved.is_shared = True
-            node = None if leaf is None else self.find_in_leaf(leaf, prefix)
-        resolved.node = node
-        return resolved
-
-    def leaf_of(self, directory: Directory, prefix: bytes) -> Leaf | None:
-        """Return the page of the directory's entries where the encoded name `prefix` belongs, or None if it has no entries."""
-        return self.leaves[directory.leaves[bisect_right(directory.bounds, prefix)]] if directory.leaves else None
-
-    def has(self, directory: Directory, prefix: bytes) -> bool:
-        """Return whether the directory has an entry whose encoded name is `prefix`."""
-        return (leaf := self.leaf_of(directory, prefix)) is not None and self.find_in_leaf(leaf, prefix) is not None
+    def seek(self, directory: Directory, prefix: bytes) -> Cursor:
+        """Find the encoded name `prefix` in a directory, or the place where it belongs."""
+        if not directory.leaves:
+            return Cursor(prefix)
+        position = bisect_right(directory.bounds, prefix)
+        leaf = self.leaves[directory.leaves[position]]
+        entries = leaf.entries
+        offset = bisect_left(entries, prefix)
+        if offset == len(entries) or (encoded := entries[offset].removeprefix(prefix)) == entries[offset]:
+            return Cursor(prefix, leaf, position, offset)
+        value = decode_value(encoded)
+        return Cursor(prefix, leaf, position, offset, self.directories[value] if isinstance(value, int) else value)
 
     def find_in_leaf(self, leaf: Leaf, prefix: bytes) -> Inode | None:
         """Return the inode with the encoded name `prefix` in `leaf`, a sorted page of directory entries, or None."""
-        entries = leaf.entries
-        at = bisect_left(entries, prefix)
-        return self.inode_of(entries[at]) if at < len(entries) and entries[at].startswith(prefix) else None
+        start, end = _entry_span(leaf, prefix)
+        return self.inode_of(leaf.entries[start]) if start < end else None
 
     def inode_of(self, entry: bytes) -> Inode:
         """Return the inode that a directory entry refers to."""
@@ -188,14 +203,19 @@ class InodeTree:
         If `now_ms` is given, it becomes the parent's modification time. Afterwards the caller must update the reference counts:
         `share` for the added inode, and then `release` for the replaced one.
         """
-        assert resolved.names and not resolved.parents_missing, resolved.names
-        directories = self._unshare_path(resolved.names[:-1]) if resolved.is_shared else resolved.directories
-        parent = self._set_entry(directories[-1], name_prefix(resolved.names[-1]), node)
+        directories = resolved.directories
+        cursor = resolved.cursor
+        assert cursor is not None, resolved.names
+        if resolved.is_shared:
+            directories = self._unshare_path(resolved.names[:-1])
+            cursor = self.seek(directories[-1], cursor.prefix)
+        parent = self._set_entry(directories[-1], cursor, node)
         children = parent.children + (node is not None) - (resolved.node is not None)
         parent = replace(parent, children=children, modified_ms=parent.modified_ms if now_ms is None else now_ms)
         new = usage(node)
         old = usage(resolved.node)
-        self._add_usage((*directories[:-1], parent), new[0] - old[0], new[1] - old[1], new[2] - old[2], new[3] - old[3])
+        added = new.files - old.files, new.folders - old.folders, new.length - old.length, new.space - old.space
+        self._add_usage((*directories[:-1], parent), *added)
 
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:
         """Move the inode at `source` to the free path `target`, whose parent must exist."""
@@ -205,8 +225,10 @@ class InodeTree:
             self.put(self.resolve(target.names), source.node, now_ms)
             return
         # Within one directory no usage total changes, so the ancestors stay as they are.
-        parent = self._set_entry(parent, name_prefix(source.names[-1]), None)
-        parent = self._set_entry(parent, name_prefix(target.names[-1]), source.node)
+        assert source.cursor is not None and target.cursor is not None, target.names
+        parent = self._set_entry(parent, source.cursor, None)
+        cursor = self.seek(parent, target.cursor.prefix)  # The removal may have shifted entries, or merged leaves.
+        parent = self._set_entry(parent, cursor, source.node)
         self.directories.put(replace(parent, modified_ms=now_ms))
 
     def put_siblings(self, resolved: ResolvedPath, files: Iterable[tuple[bytes, File]], now_ms: int) -> None:
@@ -219,7 +241,7 @@ class InodeTree:
         length = 0
         space = 0
         for prefix, file in files:
-            parent = self._set_entry(parent, prefix, file)
+            parent = self._set_entry(parent, self.seek(parent, prefix), file)
             count += 1
             length += file.length
             space += file.length * file.replication
@@ -243,17 +265,22 @@ class InodeTree:
         """Replace a file's inode in a page of directory entries without copy-on-write, so that snapshots see the change too."""
         self.leaves.put(replace(leaf, entries=_spliced(leaf.entries, *_entry_span(leaf, prefix), encode_entry(prefix, file))))
 
-    def _set_entry(self, directory: Directory, prefix: bytes, node: Inode | None) -> Directory:
-        """Set the directory entry with the encoded name `prefix` to `node`, or remove it if `node` is None.
+    def _set_entry(self, directory: Directory, cursor: Cursor, node: Inode | None) -> Directory:
+        """Set the directory's entry at `cursor` to `node`, or remove it if `node` is None.
 
         Returns the directory's updated inode, which the caller must store.
         """
-        new = () if node is None else (encode_entry(prefix, node),)
-        if not directory.leaves:
+        new = () if node is None else (encode_entry(cursor.prefix, node),)
+        leaf = cursor.leaf
+        position = cursor.position
+        if leaf is None:
             return replace(directory, leaves=(self._add_leaf(new),))
-        position = bisect_right(directory.bounds, prefix)
-        directory, leaf = self._unshare_leaf(directory, position)
-        entries, *rest = self._split_entries(_spliced(leaf.entries, *_entry_span(leaf, prefix), *new))
+        if leaf.shares:
+            directory, leaf = self._unshare_leaf(directory, position)
+        replaced = 0 if cursor.node is None else 1
+        if len(leaf.entries) == replaced and not new:
+            return self._without_leaf(directory, position)
+        entries, *rest = self._split_entries(_spliced(leaf.entries, cursor.offset, cursor.offset + replaced, *new))
         if rest:
             leaves = _spliced(directory.leaves, position + 1, position + 1, *map(self._add_leaf, rest))
             bounds = _spliced(directory.bounds, position, position, *[prefix_of(part[0]) for part in rest])
@@ -268,12 +295,10 @@ class InodeTree:
         return self._split_entries(entries[: len(entries) // 2]) + self._split_entries(entries[len(entries) // 2 :])
 
     def _merge_leaves(self, directory: Directory, position: int) -> Directory:
-        """After a removal from the directory's page of entries at `position`, drop that page if empty or merge it if small.
+        """After a removal from the directory's page of entries at `position`, merge that page with a neighbour if both are small.
 
         Returns the directory's updated inode.
         """
-        if not self.leaves[directory.leaves[position]].entries:
-            return self._without_leaf(directory, position)
         for first in range(max(position - 1, 0), min(position + 1, len(directory.leaves) - 1)):
             left = self.leaves[directory.leaves[first]]
             right = self.leaves[directory.leaves[first + 1]]
@@ -285,13 +310,12 @@ class InodeTree:
         return directory
 
     def _without_leaf(self, directory: Directory, position: int) -> Directory:
-        self.leaves.drop(directory.leaves[position])
-        bound = max(position - 1, 0)
-        return replace(
-            directory,
-            leaves=_spliced(directory.leaves, position, position + 1),
-            bounds=_spliced(directory.bounds, bound, bound + 1),
-        )
+        leaves = [*directory.leaves]
+        bounds = [*directory.bounds]
+        self.leaves.drop(leaves.pop(position))
+        if bounds:
+            del bounds[max(position - 1, 0)]  # The first leaf has no bound.
+        return replace(directory, leaves=tuple(leaves), bounds=tuple(bounds))
 
     def _add_leaf(self, entries: tuple[bytes, ...]) -> int:
         key = self._ids.next()
@@ -325,7 +349,7 @@ class InodeTree:
             if directory.shares:
                 self.release(directory)
                 directory = self.clone(directory)
-                parent = self._set_entry(parent, prefix, directory)
+                parent = self._set_entry(parent, self.seek(parent, prefix), directory)
             self.directories.put(parent)
             directories[-1:] = parent, directory
         return directories

@@ -120,8 +120,7 @@ class Listing:
         if isinstance(node, Directory) and node.files:
             if group:
                 return node
-            leaf = self._tree.leaf_of(node, _CONTENT)
-            if leaf is not None and isinstance(content := self._tree.find_in_leaf(leaf, _CONTENT), File) and self._may_list(node):
+            if isinstance(content := self._tree.seek(node, _CONTENT).node, File) and self._may_list(node):
                 node = content
         return node if self._state.is_object(node) else None
 
