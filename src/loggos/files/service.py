@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import ClassVar
 
 from loggos.base.errors import NotReadyError, OverloadedError
+from loggos.base.timeouts import is_set_within, with_timeout
 from loggos.files.batching import ReadBarriers
 from loggos.files.blocks import extents
 from loggos.files.blocks.manager import BlockStatistics
@@ -93,10 +94,8 @@ class FileService:
 
     async def wait_until_joined(self) -> None:
         """Wait until this node has joined the cluster as a data node. Raises FilesError after CHANGE_TIMEOUT_MS."""
-        try:
-            await asyncio.wait_for(self.has_joined.wait(), CHANGE_TIMEOUT_MS / 1000)
-        except TimeoutError:
-            raise _no_quorum() from None
+        if not await is_set_within(self.has_joined, CHANGE_TIMEOUT_MS / 1000):
+            raise _no_quorum()
 
     async def read_barrier(self) -> None:
         """Wait until the local state includes every change that any node has acknowledged. Raises FilesError without a quorum."""
@@ -121,7 +120,7 @@ class FileService:
         is_held = None
         with suppress(OverloadedError, NotReadyError, TimeoutError):
             self.context.locks.bind(lock, token, LOCK_HOLDER, lambda is_bound: resolve_future(answer, is_bound))
-            is_held = await asyncio.wait_for(answer, CHANGE_TIMEOUT_MS / 1000)
+            is_held = await with_timeout(answer, CHANGE_TIMEOUT_MS / 1000)
         if not is_held:
             raise _no_quorum() if is_held is None else lock_lost(token)
 

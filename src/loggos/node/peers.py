@@ -38,6 +38,7 @@ from loggos.base.limits import (
     SNAPSHOT_TRANSFER_STALL_MS,
 )
 from loggos.base.polling import seconds_until_tick
+from loggos.base.timeouts import is_set_within
 from loggos.node.feature_levels import format_levels
 from loggos.node.rejection_log import RejectionLogLimit
 from loggos.node.wire import (
@@ -174,11 +175,8 @@ class PeerLink:
         protocol = self._protocol
         if protocol is None:
             return False
-        if not protocol.writable.is_set():
-            try:
-                await asyncio.wait_for(protocol.writable.wait(), SNAPSHOT_TRANSFER_STALL_MS / 1000)
-            except TimeoutError:
-                return False
+        if not await is_set_within(protocol.writable, SNAPSHOT_TRANSFER_STALL_MS / 1000):
+            return False
         return self._protocol is protocol
 
     def opened(self, transport: asyncio.WriteTransport, protocol: _Outbound) -> None:
@@ -263,12 +261,9 @@ class PeerLink:
 
     async def _until_closed(self) -> None:
         """Wait until the connection closes. Meanwhile, keep requesting the peer's handshake message until it has arrived."""
-        while not self.closed_event.is_set():
-            try:
-                await asyncio.wait_for(self.closed_event.wait(), seconds_until_tick(self._mesh.env.clock, PEER_HELLO_RETRY_MS))
-            except TimeoutError:
-                if not self.knows_peer:
-                    self.send_hello()
+        while not await is_set_within(self.closed_event, seconds_until_tick(self._mesh.env.clock, PEER_HELLO_RETRY_MS)):
+            if not self.knows_peer:
+                self.send_hello()
 
     async def _dial(self) -> bool:
         """Try to connect to each IP address of the peer in turn, and return whether a connection was opened."""

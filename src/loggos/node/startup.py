@@ -38,6 +38,7 @@ from loggos.base.errors import ConfigError, DamageError
 from loggos.base.ids import NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.base.interfaces import Disk, Environment
 from loggos.base.limits import FIRST_START_LOG_MS, NO_LEADER_LOG_MS, PEER_HANDSHAKES_MAX, SOLE_VOTER_WAIT_MS
+from loggos.base.timeouts import is_set_within
 from loggos.consensus.engine import Engine
 from loggos.consensus.engines import engine_named
 from loggos.consensus.types import HardState, Membership, RestoredState, Voter
@@ -351,9 +352,7 @@ class ClusterMember:
             await asyncio.sleep(SOLE_VOTER_WAIT_MS / 1000)  # machines may have joined this node before it lost its record
         while (identity := await self._identity_in_changed_cluster() or self._identity_from_peers()) is None:
             self._hello_received.clear()
-            try:
-                await asyncio.wait_for(self._hello_received.wait(), FIRST_START_LOG_MS / 1000)
-            except TimeoutError:
+            if not await is_set_within(self._hello_received, FIRST_START_LOG_MS / 1000):
                 self.log("first start waits for voters", **self._bootstrap_status())
         return identity
 

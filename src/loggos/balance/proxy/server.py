@@ -26,6 +26,7 @@ from loggos.balance.proxy.spool import Spool
 from loggos.balance.proxy.tcp import TcpListeners
 from loggos.balance.proxy.tls import ClientTls
 from loggos.balance.proxy.upstream import Spawn
+from loggos.base.timeouts import is_set_within
 
 log = logging.getLogger("loggos.proxy")
 
@@ -140,8 +141,7 @@ class Proxy:
         for connection in self.connections:
             connection.stop()
         if self.connections:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._is_empty.wait(), self.settings.stop_s)
+            await is_set_within(self._is_empty, self.settings.stop_s)
         if unfinished := sum(len(connection.exchanges()) for connection in self.connections):
             log.warning("closing %d requests and tunnels that did not finish within %g s", unfinished, self.settings.stop_s)
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.interfaces import File
+from loggos.base.timeouts import is_set_within
 from loggos.files.limits import SCRUB_CHECKPOINT_MS
 from loggos.files.service import FileService
 from loggos.files.store.transfer_protocol import BlockRequestError
@@ -40,8 +41,7 @@ async def scrub(files: FileService) -> None:
     while True:
         if not first:
             wait_s = min(max(began_ms + every_ms - clock.wall_ms(), 0), every_ms) / 1000 if every_ms else None
-            with suppress(TimeoutError):
-                await asyncio.wait_for(requested.wait(), wait_s)
+            await is_set_within(requested, wait_s)
             requested.clear()
             began_ms = clock.wall_ms()
         await _one_pass(files, checkpoint, began_ms, first)

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from loggos.base.errors import LoggosError
+from loggos.base.timeouts import with_timeout
 from loggos.fleet.api.calls import FleetRight, Routes, allows, require
 from loggos.fleet.api.workload_rows import find_rows, name_hint
 from loggos.fleet.applications import prefix_of, scope_of
@@ -139,7 +140,7 @@ class LogSearchApi:
     async def _archived_nodes(self, query: Query) -> set[int]:
         if self.archive is not None and query.application:
             with suppress(LoggosError, OSError):  # A gap then says that the topic has not filled it.
-                return set(await asyncio.wait_for(self.archive.nodes(query), ARCHIVE_NODES_S))
+                return set(await with_timeout(self.archive.nodes(query), ARCHIVE_NODES_S))
         return set()
 
     async def _page(self, call: Call, query: Query, mode: Mode, read: Read) -> Page:

@@ -15,6 +15,7 @@ from loggos.base.errors import NotReadyError, PeerError
 from loggos.base.ids import Index, NodeId
 from loggos.base.interfaces import Buffer, Environment, Priority
 from loggos.base.limits import REMOTE_BARRIERS_MAX
+from loggos.base.timeouts import is_set_within
 from loggos.node.batch import EXPIRING, RUN_HEADER, count_valid_runs, decode_expiring, parse_runs
 from loggos.node.remote.codec import (
     CONTEXT,
@@ -178,12 +179,8 @@ class RemoteConnection(asyncio.Protocol):
         """
         self.flush()
         if not self._writable.is_set():
-            try:
-                await asyncio.wait_for(self._writable.wait(), REMOTE_STALL_MS / 1000)
-            except TimeoutError:
-                return False
-        else:
-            await asyncio.sleep(0)
+            return await is_set_within(self._writable, REMOTE_STALL_MS / 1000)
+        await asyncio.sleep(0)
         return True
 
     def refuse(self, reason: str, is_final: bool) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.base.limits import PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNKS_AHEAD, SNAPSHOT_TRANSFER_STALL_MS
+from loggos.base.timeouts import is_set_within
 from loggos.node.interfaces import ReplicaContext
 from loggos.node.snapshots.creator import SnapshotCreator
 from loggos.node.wire import CHUNK, SLOT, SNAPSHOT_REFUSED, FrameType, frame
@@ -152,9 +153,7 @@ class SnapshotSender:
         """Wait until a peer has acknowledged `wanted` chunks of a snapshot. Return False if the `transfer` breaks or stalls."""
         while transfer.acknowledged < wanted and not transfer.broken and not self._stopped:
             transfer.progressed.clear()
-            try:
-                await asyncio.wait_for(transfer.progressed.wait(), SNAPSHOT_TRANSFER_STALL_MS / 1000)
-            except TimeoutError:
+            if not await is_set_within(transfer.progressed, SNAPSHOT_TRANSFER_STALL_MS / 1000):
                 return False
         return not transfer.broken and not self._stopped
 

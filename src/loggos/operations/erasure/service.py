@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
@@ -13,6 +13,7 @@ import msgspec
 from loggos.base.errors import NotReadyError
 from loggos.base.ids import NodeId
 from loggos.base.state_machine import CommandRejectedError
+from loggos.base.timeouts import is_set_within
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.context import paced
 from loggos.files.state_machine import FILES, FilesStateMachine
@@ -332,8 +333,7 @@ class ErasureService(NodeService, BaseLogListener):
                         self._replica.send_to_peer(NodeId(node), CHANNEL, poll if has_replied else message)
                 if not silent_rounds:
                     break
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(is_done.wait(), RESEND_S)
+                await is_set_within(is_done, RESEND_S)
         finally:
             del self._on_reply[request.id]
         for node in [node for node in nodes if node not in results]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from msgspec.structs import replace
 
 from loggos.base.errors import ClientError, LoggosError
+from loggos.base.timeouts import with_timeout
 from loggos.fleet.logs.entries import Page, Query
 from loggos.operations.logs.brokers import broker_addresses, connect
 from loggos.protocols.kafka.errors import Code
@@ -44,7 +45,7 @@ class TopicArchive:
         present = {row.node for row in self._agent.machine.nodes}
         asking = _in_thread(self._agent, self._threads, lambda kafka: _nodes(kafka, query.application, present))
         try:
-            return await asyncio.wait_for(asking, NODES_S)
+            return await with_timeout(asking, NODES_S)
         except (LoggosError, OSError):  # A read, which has more time, then finds the entries or says why it cannot.
             return present
 

@@ -27,6 +27,7 @@ from loggos.base.errors import ConfigError
 from loggos.base.ids import Incarnation, NodeId
 from loggos.base.interfaces import Disk
 from loggos.base.limits import FIRST_START_LOG_MS
+from loggos.base.timeouts import is_set_within
 from loggos.node.peers import PeerMesh
 from loggos.node.startup import NOTHING_TO_REJOIN, ClusterMember
 from loggos.node.wire import BootstrapState, FrameType, Hello, ImportOffer
@@ -144,9 +145,7 @@ class _Comparison:
                 if (choice := choose(config.id, self._record, others)) is not Choice.WAIT:
                     return choice
                 self._changed.clear()
-                try:
-                    await asyncio.wait_for(self._changed.wait(), FIRST_START_LOG_MS / 1000)
-                except TimeoutError:
+                if not await is_set_within(self._changed, FIRST_START_LOG_MS / 1000):
                     member.log("first start waits for voters", missing=[node for node in others if others[node] is None])
         finally:
             for link in mesh.links.values():  # also ends a connection attempt that would repeat the offer later

@@ -12,10 +12,10 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from loggos.base.timeouts import is_set_within
 from loggos.coordination.zookeeper import codec
 from loggos.operations.migration.mirror_connection import Disconnected
 from loggos.operations.migration.mirror_pass import Finding, Pass, Policy, Scope
@@ -139,8 +139,7 @@ class Mirror:
                 rescan_at = time.monotonic() + rescan_s
             elif changed:
                 self._report_new_findings(await self._pass(self._policy, changed))
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._wakeup.wait(), _IDLE_CHECK_S)
+            await is_set_within(self._wakeup, _IDLE_CHECK_S)
 
     def _report_new_findings(self, done: Pass) -> None:
         for reason, finding in done.findings.items():

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from loggos.base.addresses import join_address
 from loggos.base.errors import LoggosError
 from loggos.base.limits import JUTE_FRAME_BYTES_MAX
+from loggos.base.timeouts import with_timeout
 from loggos.coordination.acl import OPEN_ACL, AclList, read_acl
 from loggos.coordination.zookeeper import codec
 from loggos.coordination.zookeeper.codec import INT32, encode_acl, encode_buffer
@@ -169,7 +170,7 @@ class RemoteTree:
         """End the session."""
         if self._connection is not None and not self._connection.failure:
             with suppress(Disconnected, TimeoutError):
-                await asyncio.wait_for(self._connection.call(codec.OP_CLOSE_SESSION), CLOSE_TIMEOUT_S)
+                await with_timeout(self._connection.call(codec.OP_CLOSE_SESSION), CLOSE_TIMEOUT_S)
             self._connection.abort("the mirror has ended")
 
     @property

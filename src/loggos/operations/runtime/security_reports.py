@@ -11,7 +11,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -19,6 +18,7 @@ import msgspec
 from loggos.base.errors import ConfigError
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Entropy, Log
+from loggos.base.timeouts import is_set_within
 from loggos.node.log_listeners import BaseLogListener
 from loggos.operations.runtime.access import ProcessSecurity
 from loggos.security.authority import Authority
@@ -126,8 +126,7 @@ class SecurityReports(BaseLogListener):
         try:
             for node in sorted({node for node, _ in processes}):
                 self._log.send_to_peer(NodeId(node), USERS, msgspec.msgpack.encode(inquiry))
-            with suppress(TimeoutError):
-                await asyncio.wait_for(is_complete.wait(), timeout_s)
+            await is_set_within(is_complete, timeout_s)
         finally:
             del self._collecting[inquiry.id]
         return reports

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import StorageError
 from loggos.base.limits import STREAMS_BATCH_BYTES_MAX
+from loggos.base.timeouts import is_set_within
 from loggos.protocols.kafka.errors import Code, KafkaError
 from loggos.streams.log.batch_header import CONTROL, CorruptRecordsError, batches
 from loggos.streams.log.record_codec import record_batch, records_of, value_and_headers
@@ -62,9 +63,7 @@ class OffsetsPublisher:
     async def flush(self) -> bool:
         """Wait until consumers can read all the changes that this broker has applied. Return False if that takes too long."""
         self._has_work.set()
-        try:
-            await asyncio.wait_for(self._next_pass_done.wait(), _READER_WAIT_S)
-        except TimeoutError:
+        if not await is_set_within(self._next_pass_done, _READER_WAIT_S):
             return False
         return self.is_leading
 
