@@ -344,7 +344,7 @@ def test_a_node_that_was_away_for_long_is_restored(run: Run) -> None:
 
     def _near(cluster: Cluster) -> Near:
         near = Near.__new__(Near)
-        near.watchers = {node.number: node.replica.registry.listeners[LEDGER] for node in cluster.running()}  # type: ignore[misc]
+        near.watchers = {node.number: node.replica.registry.listeners.of[LEDGER].listeners[0] for node in cluster.running()}  # type: ignore[misc]
         return near
 
     run(scenario)

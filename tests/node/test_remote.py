@@ -415,11 +415,11 @@ def test_what_was_proposed_under_a_lead_that_has_ended_goes_to_no_other_leader()
 
         def propose_and_resign() -> None:
             log.propose(LEDGER, b"a=1")  # leaves at the end of this turn, when the node leads no more
-            server.leader_changed(False)
+            server.leader_changed(server.replica.leader, False)
 
         await cluster.site.on(node.number, propose_and_resign)
         await until(lambda: watcher.of("interrupted"))
-        await cluster.site.on(node.number, lambda: server.leader_changed(True))
+        await cluster.site.on(node.number, lambda: server.leader_changed(server.replica.leader, True))
         await cluster.site.on(node.number, lambda: log.propose(LEDGER, b"b=1"))
         await until(lambda: copy.totals.get("b"))
         assert copy.totals == {"b": 1}
@@ -441,7 +441,7 @@ def test_news_of_a_lost_lead_that_waits_for_the_state_ends_what_was_judged_befor
         def lose_lead_under_a_sync() -> None:
             connection = connection_of(node.server)
             server._begin(connection)
-            server.leader_changed(False)
+            server.leader_changed(server.replica.leader, False)
             connection.post(frame(RemoteFrameType.LEADER, codec.LEADER.pack(2, False, 0)))
 
         await cluster.site.on(1, lose_lead_under_a_sync)

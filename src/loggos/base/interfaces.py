@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from enum import IntEnum
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Protocol
 
 from loggos.base.events import Event
 from loggos.base.ids import Index, NodeId
@@ -312,7 +312,6 @@ class LogListener(Protocol):
         ...
 
 
-@runtime_checkable
 class EventListener(Protocol):
     """An optional extension of `LogListener`, for a service whose state machine consumes events of other state machines."""
 
@@ -321,7 +320,6 @@ class EventListener(Protocol):
         ...
 
 
-@runtime_checkable
 class ExpiryListener(Protocol):
     """An optional extension of `LogListener`, for a service that proposes commands with a deadline (`until_ms`)."""
 

@@ -107,6 +107,7 @@ class FilesStateMachine(TableStateMachine):
 
     ID = FILES
     LEVEL = 4
+    MIRRORS_MAY_LAG = True  # Reads use barriers, and maintenance runs on timers (node/remote/server.py).
     CONSUMES = (
         *(RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased),
         *(NodeDrainChanged, NodeRemoved, NodeReplaced, NodeDataAbandoned, TaskAdmitted, TaskEnded),

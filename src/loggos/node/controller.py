@@ -43,7 +43,7 @@ class Controller(TableListener):
         self._machine = machine
         self._tables = tables
         self._plan = plan
-        self._watches = [table.watch() for table in tables]
+        self.watches = [table.watch() for table in tables]
         self._in_flight: dict[bytes, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._is_leader = False
@@ -69,10 +69,10 @@ class Controller(TableListener):
         This happens only on the leader, and only once all commands that the function's previous run proposed have been applied.
         """
         if not self._is_leader:
-            for watch in self._watches:
+            for watch in self.watches:
                 watch.clear()
-        elif not self._in_flight and any(self._watches):
-            self._reconcile([list(watch) for watch in self._watches])
+        elif not self._in_flight:
+            self._reconcile([list(watch) for watch in self.watches])
 
     def interrupted(self) -> None:
         """Stop waiting for the commands that this reconciliation loop has proposed to the log, and run it again shortly.
@@ -110,7 +110,7 @@ class Controller(TableListener):
                 self._reconcile([table.keys() for table in self._tables])
 
     def _reconcile(self, changed: Changed) -> None:
-        for watch in self._watches:
+        for watch in self.watches:
             watch.clear()
         now_ms = self._log.cluster_ms
         commands, next_run_ms = self._plan(changed, now_ms)
@@ -125,5 +125,5 @@ class Controller(TableListener):
                 return
             self._in_flight[encoded] = None
         if len(commands) > CONTROLLER_COMMANDS_MAX:
-            for watch, keys in zip(self._watches, changed, strict=True):
+            for watch, keys in zip(self.watches, changed, strict=True):
                 watch.update(dict.fromkeys(keys))

@@ -64,8 +64,8 @@ class FeatureActivator:
     def _needed_levels(self) -> list[int]:
         """Return the feature levels that are not active yet and that a service on this node is waiting for."""
         registry = self._replica.registry
-        listeners = ((level, registry.listeners.get(machine)) for machine, level in registry.inactive.items())
-        return [level for level, listener in listeners if listener is not None and listener.has_waiters()]
+        inactive = ((level, registry.listeners.of[machine]) for machine, level in registry.inactive.items())
+        return [level for level, callbacks in inactive if any(has_waiters() for has_waiters in callbacks.has_waiters)]
 
     def _propose_empty_batch(self) -> None:
         replica = self._replica

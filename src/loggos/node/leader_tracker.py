@@ -92,7 +92,7 @@ class LeaderTracker:
             self._announced_leader = self.leader
             replica.schedule()  # proposals that waited for a leader can continue
             replica.metrics.count("leader_changes")
-            for listener in replica.registry.listeners.values():
+            for listener in replica.registry.listeners.all:
                 listener.leader_changed(self._announced_leader, self._announced_leader == replica.node)
 
     def begin_term(self) -> None:
@@ -109,5 +109,5 @@ class LeaderTracker:
         self._has_led = self.status.settled
         if self._replica.outbox.interrupt(has_led):
             self._replica.metrics.count("interruptions")
-            for listener in self._replica.registry.listeners.values():
+            for listener in self._replica.registry.listeners.all:
                 listener.interrupted()

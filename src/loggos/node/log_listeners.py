@@ -1,12 +1,12 @@
 """Helpers for `LogListener`, the callbacks through which the replicated log notifies a service.
 
-There is a base class with empty callbacks, and a composite that calls several listeners of one state machine in the order in
-which they subscribed.
+There are base classes with empty callbacks, and the lists of callbacks that the log calls.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
+from operator import call
 from typing import Any
 
 from loggos.base.ids import Index, NodeId
@@ -51,79 +51,74 @@ class BaseLogListener:
 
 
 class TableListener(BaseLogListener):
-    """A subscriber whose `batch_done` only looks for changes in tables.
+    """A subscriber whose `batch_done` only looks for changes in tables, and is skipped while all its `watches` are empty.
 
-    That callback is skipped for an entry whose commands all took a fast path, because those change no table and emit no event.
+    It sets `watches` to results of `Table.watch` before it subscribes, and clears them when it has handled the changes.
     """
 
+    watches: Sequence[dict[Any, None]]
 
-class CompositeListener:
-    """A subscriber of the replicated log that passes every callback on to several other subscribers, in order."""
 
-    def __init__(self, listeners: tuple[LogListener, ...]) -> None:
-        self.listeners = listeners
-        self._batch_listeners = implementing("batch_done", listeners)
+class Callbacks:
+    """The bound methods of some `listeners`, in their order, as one list for each callback. Empty defaults are left out."""
 
-    def wants_reply(self, command: bytes) -> bool:
-        return True in [listener.wants_reply(command) for listener in self.listeners]  # a list, so that every listener is called
+    def __init__(self, listeners: Iterable[LogListener] = ()) -> None:
+        self.listeners = tuple(listeners)
+        self.fast_listeners = [listener for listener in self.listeners if _implements(listener, "applied_fast")]
+        self.needs_every_command = [listener.needs_every_command for listener in self.listeners]
+        self.wants_reply = self._methods("wants_reply")
+        self.has_waiters = self._methods("has_waiters")
+        self.applied = self._methods("applied")
+        self.on_event = self._methods("on_event")
+        self.on_expired = self._methods("on_expired")
+        self.on_peer_message = self._methods("on_peer_message")
+
+    def _methods(self, name: str) -> list[Callable[..., Any]]:
+        return [getattr(listener, name) for listener in self.listeners if _implements(listener, name)]
+
+
+class Listeners:
+    """The subscribers of the replicated log in one process: those `of` each state machine, and `all` of them.
+
+    They are called in the order of subscription, except that the listeners of one state machine are called together.
+    """
+
+    def __init__(self, machines: Collection[int]) -> None:
+        self.of = dict.fromkeys(machines, Callbacks())
+        self.all: list[LogListener] = []
+        self._subscribed: dict[int, Callbacks] = {}  # in the order of each state machine's first subscription
+        self._has_waiters: list[Callable[[], bool]] = []
+        self._batch_done: list[tuple[Callable[[Index], None], Sequence[dict[Any, None]] | None]] = []
+
+    def add(self, machine: int, listener: LogListener) -> None:
+        """Add a listener for a state machine. The lists are replaced, so a callback may add one too."""
+        assert machine in self.of, machine
+        self.of[machine] = self._subscribed[machine] = Callbacks((*self.of[machine].listeners, listener))
+        self.all = [each for callbacks in self._subscribed.values() for each in callbacks.listeners]
+        self._has_waiters = [each for callbacks in self._subscribed.values() for each in callbacks.has_waiters]
+        self._batch_done = [
+            (each.batch_done, each.watches if isinstance(each, TableListener) else None)
+            for each in self.all
+            if _implements(each, "batch_done")
+        ]
 
     def has_waiters(self) -> bool:
-        return any(listener.has_waiters() for listener in self.listeners)
+        """Return whether clients of any listener are waiting for commits."""
+        return any(map(call, self._has_waiters))
 
-    def needs_every_command(self) -> bool:
-        for listener in self.listeners:  # noqa: SIM110  # called for every write, so it avoids a generator
-            if listener.needs_every_command():
-                return True
-        return False
+    def batch_done(self, index: Index, may_change_tables: bool = True) -> None:
+        """Report that a log entry, whose last operation has the zxid `index`, is applied, to the listeners that it concerns."""
+        for batch_done, watches in self._batch_done:
+            if watches is None or (may_change_tables and any(watches)):
+                batch_done(index)
 
-    def applied_fast(self, index: Index, result: Any) -> None:
-        for listener in self.listeners:
-            listener.applied_fast(index, result)
-
-    def applied(self, index: Index, command: bytes, outcome: Any) -> None:
-        for listener in self.listeners:
-            listener.applied(index, command, outcome)
-
-    def batch_done(self, index: Index) -> None:
-        for listener in self._batch_listeners:
-            listener.batch_done(index)
-
-    def interrupted(self) -> None:
-        for listener in self.listeners:
-            listener.interrupted()
-
-    def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        for listener in self.listeners:
-            listener.leader_changed(leader, is_self)
-
-    def restored(self) -> None:
-        for listener in self.listeners:
-            listener.restored()
-
-    def on_peer_message(self, sender: NodeId, message: bytes) -> None:
-        for listener in self.listeners:
-            listener.on_peer_message(sender, message)
+    def on_peer_message(self, machine: int, sender: NodeId, message: bytes) -> None:
+        """Pass a message from the same service on node `sender` to the listeners of a state machine, if this process has it."""
+        if machine in self.of:
+            for on_peer_message in self.of[machine].on_peer_message:
+                on_peer_message(sender, message)
 
 
-def combine_listeners(present: LogListener | None, listener: LogListener) -> LogListener:
-    """Return one log listener that notifies the existing listener `present`, if there is one, and then `listener`."""
-    if present is None:
-        return listener
-    return CompositeListener((*flatten_listeners(present), listener))
-
-
-def flatten_listeners(listener: LogListener | None) -> tuple[LogListener, ...]:
-    """Return the individual subscribers of the replicated log that `listener` stands for, as a tuple.
-
-    `listener` is a single subscriber, a `CompositeListener` that groups several, or None.
-    """
-    if isinstance(listener, CompositeListener):
-        return listener.listeners
-    return () if listener is None else (listener,)
-
-
-def implementing(callback: str, listeners: Iterable[LogListener]) -> list[LogListener]:
-    """Return the individual listeners that replace the empty default of the method `callback`. The others need not be called."""
-    default = getattr(BaseLogListener, callback)
-    each = [one for listener in listeners for one in flatten_listeners(listener)]
-    return [listener for listener in each if getattr(type(listener), callback, None) is not default]
+def _implements(listener: LogListener, name: str) -> bool:
+    """Return whether a listener has the callback `name`, other than as the empty default."""
+    return getattr(type(listener), name, None) not in (None, getattr(BaseLogListener, name, None))

@@ -215,7 +215,7 @@ class Replica:
 
     def _tick(self, now: float) -> None:
         """Run the timers of the engine, of this replica and of the services."""
-        self.engine.set_has_waiters(any(listener.has_waiters() for listener in self.registry.listeners.values()))
+        self.engine.set_has_waiters(self.registry.listeners.has_waiters())
         self._advance_clock(now)
         if now >= self._check_due_s or not self.ticker.is_idle:
             self._check_due_s = now + IDLE_CHECK_MS / 1000
@@ -296,7 +296,7 @@ class Replica:
     def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
         """Send a message to the same service on `node`, which may be this node. It bypasses the log and may be lost."""
         if node == self.node:
-            self.registry.listeners[machine].on_peer_message(self.node, message)
+            self.registry.listeners.on_peer_message(machine, self.node, message)
         else:
             self.mesh.post(node, frame(FrameType.PEER_MESSAGE, bytes((machine,)), message))
             self.schedule()
@@ -411,9 +411,8 @@ class Replica:
             self.leader_tracker.interrupt()
 
     def _on_peer_message(self, node: NodeId, incarnation: Incarnation, body: bytes) -> None:
-        listener = self.registry.listeners.get(body[0]) if body else None
-        if listener is not None:
-            listener.on_peer_message(node, body[1:])
+        if body:
+            self.registry.listeners.on_peer_message(body[0], node, body[1:])
 
     # --- the turn ------------------------------------------------------------------------------------------------------------
 

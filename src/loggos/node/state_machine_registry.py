@@ -15,6 +15,7 @@ import struct
 from array import array
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from itertools import chain, groupby
+from operator import call
 from typing import Any, Final, Protocol, cast, runtime_checkable
 
 from crc32c import crc32c
@@ -22,11 +23,11 @@ from crc32c import crc32c
 from loggos.base.errors import DamageError, InternalError
 from loggos.base.events import Event, EventType
 from loggos.base.ids import Index, NodeId, Slot, Stamps
-from loggos.base.interfaces import EventListener, ExpiryListener, LogListener
+from loggos.base.interfaces import LogListener
 from loggos.base.steps import DigestSteps, Steps, run_steps
 from loggos.node.batch import EXPIRING, EXPIRING_LEVEL, HEADER, decode_expiring, decode_stamps, parse_runs
 from loggos.node.feature_levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, check_level_known, level_not_active_error
-from loggos.node.log_listeners import TableListener, combine_listeners, flatten_listeners, implementing
+from loggos.node.log_listeners import Listeners
 
 SNAPSHOT_HEAD: Final = struct.Struct(">BqqqqI")  # level, slot, index, wall_ms, cluster_ms, digest
 CHUNK_HEAD: Final = struct.Struct(">B")  # state machine id
@@ -143,11 +144,7 @@ class StateMachineRegistry:
         self.machines: dict[int, StateMachine] = {
             machine.ID: machine for machine in sorted(machines, key=lambda machine: machine.ID)
         }
-        self.listeners: dict[int, LogListener] = {}
-        self._event_listeners: dict[int, list[EventListener]] = {}  # the listeners of each state machine that want its events
-        self._batch_listeners: list[LogListener] = []
-        self._fast_batch_listeners: list[LogListener] = []  # those of them that an entry of fast-path commands concerns
-        self._fast_listeners: dict[int, list[LogListener]] = {machine_id: [] for machine_id in self.machines}
+        self.listeners = Listeners(self.machines)
         self._fast_paths = {m.ID: m.apply_fast for m in self.machines.values() if isinstance(m, HasFastPath)}
         self.is_mine = mine
         self.slot = Slot(0)
@@ -166,13 +163,7 @@ class StateMachineRegistry:
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
         """Add a listener for a state machine. It is called after the existing ones."""
-        assert machine in self.machines, machine
-        if isinstance(listener, EventListener):
-            self._event_listeners.setdefault(machine, []).append(listener)
-        self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
-        self._batch_listeners = implementing("batch_done", self.listeners.values())
-        self._fast_batch_listeners = [each for each in self._batch_listeners if not isinstance(each, TableListener)]
-        self._fast_listeners[machine] = implementing("applied_fast", [self.listeners[machine]])
+        self.listeners.add(machine, listener)
 
     def check_active(self, machine: int, until_ms: int = 0) -> None:
         """Raise NotReadyError if the state machine, or a command with a deadline, needs a feature level that is not active."""
@@ -207,11 +198,10 @@ class StateMachineRegistry:
         self.slot = slot
         digest = crc32c(payload, self.rolling_digest)
         if payload:
-            marks, listeners = self._apply_commands(payload)
+            marks, is_all_fast = self._apply_commands(payload)
             marks.append(self.index)
             digest = crc32c(array("q", marks), digest)
-            for listener in listeners:
-                listener.batch_done(self.index)
+            self.listeners.batch_done(self.index, may_change_tables=not is_all_fast)
         self.rolling_digest = digest
 
     def _stamps_of(self, slot: Slot, payload: bytes) -> Stamps:
@@ -230,10 +220,10 @@ class StateMachineRegistry:
             return stamps
         return Stamps(wall_ms, max(cluster_ms, before.cluster_ms), max(level, before.level))
 
-    def _apply_commands(self, payload: bytes) -> tuple[list[int], list[LogListener]]:
+    def _apply_commands(self, payload: bytes) -> tuple[list[int], bool]:
         """Apply each command of a log entry.
 
-        Return one integer per operation for the checksum that replicas compare, and the listeners that the entry may concern.
+        Return one integer per operation for the checksum that replicas compare, and whether all took a fast path.
         """
         is_all_fast = len(payload) > HEADER.size
         is_mine = self.is_mine
@@ -258,17 +248,16 @@ class StateMachineRegistry:
             batch_marks += self._apply_command(machine_id, payload[at:end], mine)
             cached_id = NO_MACHINE
             is_all_fast = False
-        return batch_marks, self._fast_batch_listeners if is_all_fast else self._batch_listeners
+        return batch_marks, is_all_fast
 
     def fast_path(self, machine_id: int) -> FastPath | None:
         """Return a state machine's shortcut for applying its most common command, or None if it has none or must not use it.
 
         The shortcut skips the listeners, so it is not used while one needs every command, for example for watches.
         """
-        listener = self.listeners.get(machine_id)
-        if listener is not None and listener.needs_every_command():
+        if machine_id not in self._fast_paths or any(map(call, self.listeners.of[machine_id].needs_every_command)):
             return None
-        return self._fast_paths.get(machine_id)
+        return self._fast_paths[machine_id]
 
     def notify_fast_outcome(self, machine_id: int, index: Index, result: object) -> bool:
         """Pass the `result` of a command that this node proposed to the log subscriber of the state machine `machine_id`.
@@ -277,7 +266,7 @@ class StateMachineRegistry:
         Return whether a subscriber needs every command from here on, for example because a queued read has set a watch.
         """
         needs_every_command = False
-        for listener in self._fast_listeners[machine_id]:
+        for listener in self.listeners.of[machine_id].fast_listeners:
             listener.applied_fast(index, result)
             needs_every_command = needs_every_command or listener.needs_every_command()
         return needs_every_command
@@ -285,13 +274,14 @@ class StateMachineRegistry:
     def _apply_command(self, machine_id: int, command: bytes, mine: bool) -> list[int]:
         """Apply one command and notify the listeners. Return one integer per operation for the checksum that replicas compare."""
         machine = self.machines.get(machine_id)
-        listener = self.listeners.get(machine_id)
         if machine is None:
             if machine_id == EXPIRING and self.stamps.level >= EXPIRING_LEVEL:
                 return self._apply_expiring(command, mine)
             raise InternalError(f"the log holds a command for the unknown state machine {machine_id}: upgrade this node")
         first: Index = self.index + 1  # type: ignore[assignment]  # Index(…) would cost a call
-        answer = mine and listener is not None and listener.wants_reply(command)
+        answer = False
+        for wants_reply in self.listeners.of[machine_id].wants_reply if mine else ():
+            answer = wants_reply(command) or answer  # every listener is called
         outcome = machine.apply(first, self.stamps, command, answer)
         self.index += len(outcome.codes)  # type: ignore[assignment]
         self.notify_outcome(machine_id, command, outcome, first)
@@ -306,9 +296,8 @@ class StateMachineRegistry:
         machine_id, until_ms, command = decode_expiring(command)
         if self.stamps.cluster_ms <= until_ms:
             return self._apply_command(machine_id, command, mine)
-        for listener in flatten_listeners(self.listeners.get(machine_id)) if mine else ():
-            if isinstance(listener, ExpiryListener):
-                listener.on_expired(command)
+        for on_expired in self.listeners.of[machine_id].on_expired if mine else ():
+            on_expired(command)
         return []
 
     def notify_outcome(self, machine_id: int, command: bytes, outcome: Any, first: Index) -> None:
@@ -319,9 +308,8 @@ class StateMachineRegistry:
         if machine_id in self._consumed_types:
             source: Any = self.machines[machine_id]
             self._dispatch_events(source, source.events(outcome, self._consumed_types[machine_id]))
-        listener = self.listeners.get(machine_id)
-        if listener is not None:
-            listener.applied(self.index, command, outcome)
+        for applied in self.listeners.of[machine_id].applied:
+            applied(self.index, command, outcome)
 
     def _dispatch_events(self, source: object, events: Iterable[Event]) -> None:
         """Deliver events in the order of emission, each to every other state machine that consumes its type (safety rule 17)."""
@@ -329,8 +317,8 @@ class StateMachineRegistry:
             for consumer in self._consumers[type(event)]:
                 if consumer is not source and consumer.handle_event(self.index, self.stamps, event):
                     consumer_id = cast(StateMachine, consumer).ID
-                    for listener in self._event_listeners.get(consumer_id, ()):
-                        listener.on_event(self.index, event)
+                    for on_event in self.listeners.of[consumer_id].on_event:
+                        on_event(self.index, event)
                     if consumer_id in self._consumed_types and isinstance(consumer, EventRelay):
                         self._dispatch_events(consumer, consumer.relayed_events(self._consumed_types[consumer_id]))
 
@@ -405,7 +393,7 @@ class StateMachineRegistry:
             self._activate_machines(level)
             self.has_state = True
             self.restores += 1
-            for listener in self.listeners.values():
+            for listener in self.listeners.all:
                 listener.restored()
 
         return replace
@@ -414,7 +402,7 @@ class StateMachineRegistry:
         self.has_state = False
         self.restores += 1  # ends every walk over the state
         for machine_id, machine in self.machines.items():
-            listeners = flatten_listeners(self.listeners.get(machine_id))
+            listeners = self.listeners.of[machine_id].listeners
             tolerant = [each for each in listeners if isinstance(each, DiscardListener)]
             if isinstance(machine, Discardable) and len(tolerant) == len(listeners):
                 for each in tolerant:

@@ -79,7 +79,7 @@ class BlockReconciler(BaseLogListener):
 
         The replicated log calls this each time that it has applied an entry, whose position is `index`.
         """
-        if self._files.sender.epoch not in (0, self._epoch):
+        if self._files.context.registration.epoch != self._epoch and self._files.sender.epoch:
             self._must_join.set()
 
     def restored(self) -> None:

@@ -64,6 +64,7 @@ class FailureDetector(TableListener):
         self._changed = machine.registrations.watch()
         self._is_leader = False
         self._stopped = False
+        self.watches = (self._changed,)
         log.subscribe(MEMBERS, self)
 
     def stop(self) -> None:

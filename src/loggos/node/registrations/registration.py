@@ -20,7 +20,7 @@ from loggos.base.limits import HEARTBEAT_MS, REGISTRATION_RETRY_MS
 from loggos.base.state_machine import Command
 from loggos.node.alarm import Alarm
 from loggos.node.feature_levels import KNOWN_LEVELS
-from loggos.node.log_listeners import BaseLogListener
+from loggos.node.log_listeners import TableListener
 from loggos.node.registrations.messages import LeaseAck, LeaseHeartbeat, decode, encode
 from loggos.node.registrations.state_machine import (
     MEMBERS,
@@ -48,7 +48,7 @@ def heartbeat_delay_ms(wall_ms: int, period_ms: int) -> int:
     return delay_ms if delay_ms >= HEARTBEAT_MS else period_ms
 
 
-class RegistrationManager(BaseLogListener):
+class RegistrationManager(TableListener):
     """Keeps this broker or block store process registered with the cluster, and sends its heartbeats.
 
     `epoch` is like Kafka's broker epoch. `incarnation` is a random number that
@@ -89,6 +89,8 @@ class RegistrationManager(BaseLogListener):
         self._stopped = False
         self._alarm = Alarm(env.loop, self._tick)
         self.epoch = 0  # 0 while this process is not registered or is fenced
+        self._changed = machine.registrations.watch()
+        self.watches = (self._changed,)
         log.subscribe(MEMBERS, self)
         self._tick()
 
@@ -188,7 +190,9 @@ class RegistrationManager(BaseLogListener):
             self.confirmed_ms = None
             self._alarm.within(HEARTBEAT_MS)
         command = self._next_command(registration, is_known)
-        if command is not None:
+        if command is None:
+            self._changed.clear()
+        else:
             self._alarm.within(HEARTBEAT_MS)
             if self._log.leader != NO_NODE and self._now_ms() - self._proposed_ms >= REGISTRATION_RETRY_MS:
                 self._propose(command)

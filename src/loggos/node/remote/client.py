@@ -40,6 +40,7 @@ from loggos.base.limits import (
 from loggos.node.alarm import Alarm
 from loggos.node.batch import EXPIRING_LEVEL
 from loggos.node.feature_levels import KNOWN_LEVELS, NO_LEVEL, OLDEST_LEVEL, check_level_known, level_not_active_error
+from loggos.node.log_listeners import Listeners
 from loggos.node.outbox import Outbox
 from loggos.node.read_barriers import BarrierQueue
 from loggos.node.remote.codec import (
@@ -153,7 +154,7 @@ class RemoteLog:
         """Disconnect from the node's main process, fail all pending linearizable reads, and stop calling the listeners."""
         self._stopped = True
         self._sync_generation += 1
-        self._mirrors.listeners = {}
+        self._mirrors.listeners = Listeners(self._mirrors.machines)
         self._changed.set()
         self._lost.set()
         self._barriers.fail_all()
@@ -214,7 +215,7 @@ class RemoteLog:
 
     def subscribe(self, machine: int, listener: LogListener) -> None:
         """Add a listener that is notified of the commands applied to a state machine."""
-        self._mirrors.subscribe(machine, listener)
+        self._mirrors.listeners.add(machine, listener)
 
     def send_to_peer(self, node: NodeId, machine: int, message: bytes) -> None:
         """Send a message to the same service on `node`, bypassing the log. It may be lost."""
@@ -386,7 +387,7 @@ class RemoteLog:
         clock = self.env.clock
         work = self._install_steps()
         turn_s = clock.monotonic()
-        while generation == self._sync_generation and stream.attempt(lambda: next(work, None)) and not self.synced:
+        while generation == self._sync_generation and stream.attempt(next, work, None) and not self.synced:
             if (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
                 await self.pause()
                 turn_s = clock.monotonic()
@@ -416,8 +417,10 @@ class RemoteLog:
     def _on_batch(self, body: bytes) -> None:
         batch = decode_batch(body)
         self._mirrors.stamps = self._check_level(batch.stamps)
+        has_own = False
         for item in batch.items:
             is_own = item.owner == self._connection
+            has_own = has_own or is_own
             answer = self._own_callback(item) if is_own else None
             outcome = self._mirrors.apply_item(item, is_own)
             if answer is not None:
@@ -425,7 +428,8 @@ class RemoteLog:
         if batch.is_done:
             self._mirrors.done(batch.applied)
             self._complete_barriers()
-            self._notify_writable()
+            if has_own:
+                self._notify_writable()
 
     def _own_callback(self, item: BatchItem) -> OutcomeCallback | None:
         """Return the completion callback, if any, of a command that this child process proposed to the replicated log.
@@ -435,7 +439,7 @@ class RemoteLog:
         outbox = self._outboxes.get(cast(Priority, item.priority))
         if outbox is None or not outbox.is_mine(self.node, outbox.epoch):
             raise PeerError(f"received an outcome at index {item.last} for a command that this process did not propose")
-        return cast(OutcomeCallback | None, outbox.proposer)
+        return cast("OutcomeCallback | None", outbox.proposer)
 
     def _on_interrupted(self, body: bytes) -> None:
         self._epoch += 1
@@ -448,7 +452,7 @@ class RemoteLog:
         if any(outbox.interrupt(queued_too=leads) for outbox in outboxes):
             for outbox in outboxes:
                 outbox.interrupt(queued_too=True)  # commands queued behind an interrupted one are dropped with it
-            for listener in self._mirrors.listeners.values():
+            for listener in self._mirrors.listeners.all:
                 listener.interrupted()
             for answer in waiting if not self._stopped else ():
                 cast(OutcomeCallback, answer)(None)
@@ -465,13 +469,12 @@ class RemoteLog:
         changed = leader != self._leader
         self._leader = leader
         if changed:
-            for listener in self._mirrors.listeners.values():
+            for listener in self._mirrors.listeners.all:
                 listener.leader_changed(leader, leader == self.node)
 
     def _on_peer_message(self, body: bytes) -> None:
-        listener = self._mirrors.listeners.get(body[0]) if len(body) >= 2 else None
-        if listener is not None:
-            listener.on_peer_message(NodeId(body[1]), body[2:])
+        if len(body) >= 2:
+            self._mirrors.listeners.on_peer_message(body[0], NodeId(body[1]), body[2:])
 
     # --- barriers ------------------------------------------------------------------------------------------------------------
 
@@ -491,7 +494,7 @@ class _Stream(asyncio.Protocol):
 
     def __init__(self, owner: RemoteLog) -> None:
         self._owner = owner
-        self._reader = FrameReader(self._frame, RemoteFrameType)
+        self._reader = FrameReader(owner.received, RemoteFrameType)
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -499,15 +502,15 @@ class _Stream(asyncio.Protocol):
         self._owner.connected(self)
 
     def data_received(self, data: bytes) -> None:
-        self.attempt(lambda: self._reader.feed(data))
+        self.attempt(self._reader.feed, data)
 
-    def attempt(self, work: Callable[[], object]) -> bool:
+    def attempt(self, work: Callable[..., object], *arguments: object) -> bool:
         """Call `work`, which processes data from the node's main process, and return whether it succeeded.
 
         A protocol error aborts this connection. An internal or configuration error is reported as fatal for this child process.
         """
         try:
-            work()
+            work(*arguments)
         except PeerError as error:
             self._owner.log("log connection aborted", why=str(error))
             self.abort()
@@ -516,10 +519,6 @@ class _Stream(asyncio.Protocol):
         else:
             return True
         return False
-
-    def _frame(self, kind: RemoteFrameType, body: bytes) -> None:
-        if self._transport is not None:
-            self._owner.received(kind, body)
 
     def connection_lost(self, error: Exception | None) -> None:
         self._reader.close()

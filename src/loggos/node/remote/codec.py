@@ -31,9 +31,8 @@ The control process sends, in log order:
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
 from enum import IntEnum
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
@@ -119,7 +118,7 @@ class OutcomeCodec(Protocol):
         """Deserialise a command's result that `encode` produced."""
 
 
-class BatchItem(NamedTuple):
+class BatchItem(msgspec.Struct, frozen=True, gc=False):
     """One element of the log as a child process receives it: an applied command, an event, or a command past its deadline."""
 
     kind: int
@@ -132,7 +131,7 @@ class BatchItem(NamedTuple):
     outcome: bytes
 
 
-class AppliedBatch(NamedTuple):
+class AppliedBatch(msgspec.Struct, frozen=True, gc=False):
     """A decoded message from a node's main process to a child process, with the commands and events of an applied log entry.
 
     An entry may span several messages; `is_done` is True in the last.
@@ -162,8 +161,8 @@ def decode_greeting(body: bytes, kind: type[S]) -> S:
 
 def encode_item(item: BatchItem) -> list[Buffer]:
     """Encode one applied command or event for a child process, as buffers to be written in order."""
-    head = ITEM_HEAD.pack(*item[:6], len(item.command), len(item.outcome))
-    return [head, item.command, item.outcome]
+    *fields, command, outcome = msgspec.structs.astuple(item)
+    return [ITEM_HEAD.pack(*fields, len(command), len(outcome)), command, outcome]
 
 
 def encode_batch_head(stamps: Stamps, index: Index, is_done: bool) -> bytes:
@@ -177,22 +176,21 @@ def encode_batch_head(stamps: Stamps, index: Index, is_done: bool) -> bytes:
 
 def decode_batch(body: bytes) -> AppliedBatch:
     """Decode a frame of applied commands and events. Raises PeerError if it is truncated."""
-    wall_ms, cluster_ms, level, index, done = unpack(BATCH_HEAD, body)
-    return AppliedBatch(Stamps(wall_ms, cluster_ms, level), Index(index), bool(done), list(_items(body, BATCH_HEAD.size)))
-
-
-def _items(body: bytes, offset: int) -> Iterator[BatchItem]:
-    end = len(body)
-    while offset < end:
-        kind, owner, priority, machine, index, operations, command_size, outcome_size = unpack(ITEM_HEAD, body, offset)
-        offset += ITEM_HEAD.size
-        middle = offset + command_size
-        if middle + outcome_size > end:
-            raise PeerError(f"an item of {command_size} and {outcome_size} bytes extends past the end of its frame")
-        command = body[offset:middle]
-        outcome = body[middle : middle + outcome_size]
-        yield BatchItem(kind, owner, priority, machine, Index(index), operations, command, outcome)
-        offset = middle + outcome_size
+    items = []
+    offset = BATCH_HEAD.size
+    try:
+        wall_ms, cluster_ms, level, index, done = BATCH_HEAD.unpack_from(body)
+        while offset < len(body):
+            kind, owner, priority, machine, last, operations, command_size, outcome_size = ITEM_HEAD.unpack_from(body, offset)
+            start = offset + ITEM_HEAD.size
+            middle = start + command_size
+            offset = middle + outcome_size
+            items.append(BatchItem(kind, owner, priority, machine, last, operations, body[start:middle], body[middle:offset]))
+    except struct.error:
+        raise PeerError(f"a frame of {len(body)} bytes ends inside a header") from None
+    if offset > len(body):
+        raise PeerError(f"an item ends at byte {offset}, past the end of its frame of {len(body)} bytes")
+    return AppliedBatch(Stamps(wall_ms, cluster_ms, level), index, bool(done), items)
 
 
 def unpack(form: struct.Struct, body: bytes, offset: int = 0) -> tuple[Any, ...]:
@@ -200,8 +198,3 @@ def unpack(form: struct.Struct, body: bytes, offset: int = 0) -> tuple[Any, ...]
     if len(body) - offset < form.size:
         raise PeerError(f"a frame of {len(body)} bytes ends inside a field at byte {offset}")
     return form.unpack_from(body, offset)
-
-
-def size_of(buffers: Iterable[Buffer]) -> int:
-    """Return the total length of the buffers."""
-    return sum(map(len, buffers))

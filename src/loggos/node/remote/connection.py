@@ -6,8 +6,8 @@ A protocol violation closes only that connection, after a REFUSED frame with the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple, Protocol, cast
+from collections.abc import Callable
+from typing import Any, Final, Protocol, cast
 
 import msgspec
 
@@ -27,7 +27,6 @@ from loggos.node.remote.codec import (
     Subscription,
     Welcome,
     decode_greeting,
-    size_of,
     unpack,
 )
 from loggos.node.replica import Replica
@@ -36,12 +35,13 @@ from loggos.node.wire import FrameReader, frame
 REMOTE_OPEN_DEADLINE_MS: Final = 10_000  # a local connection that has not sent OPEN by then is closed
 REMOTE_STALL_MS: Final = 10_000  # a subscriber that reads none of its snapshot for this long is disconnected
 _WRITE_HIGH_BYTES: Final = 1 << 20  # a snapshot transfer pauses when this much is buffered
+_PRIORITIES: Final = {priority.value: priority for priority in Priority}
 
 
 RemoteCommand = tuple[int, int, bytes]  # state machine id, deadline (0 for none), command
 
 
-class RemoteProposal(NamedTuple):
+class RemoteProposal(msgspec.Struct, frozen=True):
     """A command that a child process has proposed through the node's main process and that is not applied yet."""
 
     connection: RemoteConnection
@@ -100,10 +100,6 @@ class RemoteConnection(asyncio.Protocol):
             RemoteFrameType.SEND_TO_PEER: self._on_send_to_peer,
         }
 
-    def mirrors(self, machine: int) -> bool:
-        """Return whether the child process keeps its own copy of this state machine, and so needs all its commands."""
-        return machine in self.mirrored
-
     def record_proposal(self, machine: int, priority: Priority, size: int) -> None:
         """Count a proposal of `size` bytes against the child process's limit on pending proposals."""
         self.outstanding_bytes[priority] += size
@@ -146,27 +142,25 @@ class RemoteConnection(asyncio.Protocol):
 
     # --- sending ----------------------------------------------------------------------------------------------------------------
 
-    def post(self, buffers: Iterable[Buffer]) -> None:
-        """Queue encoded messages for the child process, to be sent at the end of this event loop iteration.
+    def post(self, buffers: list[Buffer], *, defer: bool = False) -> None:
+        """Send encoded messages to the child process. With `defer`, they wait for the next call without it.
 
         A child process with too much unread data is disconnected.
         """
-        if self.closed or self._transport is None:
+        if self.closed or self._transport is None or self._transport.is_closing():
             return
-        if not self._outgoing:
-            self._server.env.loop.call_soon(self.flush)
-        before = len(self._outgoing)
-        self._outgoing.extend(buffers)
-        self._outgoing_bytes += size_of(self._outgoing[before:])
+        self._outgoing += buffers
+        self._outgoing_bytes += sum(map(len, buffers))
         if self._outgoing_bytes + self._transport.get_write_buffer_size() > self._server.queue_bytes_max:
             self.disconnect("too much unread output")
+        elif self._outgoing and not defer:
+            self._transport.writelines(self._outgoing)
+            self._outgoing = []
+            self._outgoing_bytes = 0
 
     def flush(self) -> None:
-        """Write the queued messages to the local socket that leads to the node's child process."""
-        if self._outgoing and self._transport is not None and not self.closed:
-            self._transport.writelines(self._outgoing)
-        self._outgoing = []
-        self._outgoing_bytes = 0
+        """Send the deferred messages to the child process."""
+        self.post([])
 
     def is_full(self) -> bool:
         """Return whether so much output is queued for the child process that sending it a snapshot should pause."""
@@ -189,7 +183,6 @@ class RemoteConnection(asyncio.Protocol):
         `is_final` means that reconnecting will not help.
         """
         self.post(frame(RemoteFrameType.REFUSED, bytes((is_final,)), reason.encode()))
-        self.flush()
         self._server.log("subscriber rejected", connection=self.number, why=reason)
         self._close()
         if self._transport is not None:
@@ -263,7 +256,7 @@ class RemoteConnection(asyncio.Protocol):
         epoch, priority = unpack(PROPOSE, body)
         if epoch > self.epoch:
             raise PeerError(f"the proposal has epoch {epoch}, but the connection is at epoch {self.epoch}")
-        if priority not in self.outstanding_bytes:
+        if priority not in _PRIORITIES:
             raise PeerError(f"the proposal has the unknown priority {priority}: run the same Loggos version")
         runs = body[PROPOSE.size :]
         if count_valid_runs(runs, self.machines) < 0:
@@ -272,7 +265,7 @@ class RemoteConnection(asyncio.Protocol):
             for machine, _, _, at, end in parse_runs(runs):
                 data = runs[at:end]
                 command = decode_expiring(data) if machine == EXPIRING else (machine, 0, data)
-                self._propose(Priority(priority), command, len(data))
+                self._propose(_PRIORITIES[priority], command, len(data))
 
     def _propose(self, priority: Priority, command: RemoteCommand, length: int) -> None:
         size = length + RUN_HEADER.size
@@ -289,6 +282,7 @@ class RemoteConnection(asyncio.Protocol):
         if self._barriers >= REMOTE_BARRIERS_MAX:
             raise PeerError(f"more than {REMOTE_BARRIERS_MAX} read barriers at once")
         self._barriers += 1
+        self.flush()  # so that the subscriber catches up while a quorum confirms the barrier
         self._server.replica.read_barrier(lambda index: self._barrier_done(context, index))
 
     def _barrier_done(self, context: int, index: Index | None) -> None:

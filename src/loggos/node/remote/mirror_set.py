@@ -14,13 +14,12 @@ from typing import Any
 from loggos.base.errors import PeerError
 from loggos.base.events import Event
 from loggos.base.ids import Index, Stamps
-from loggos.base.interfaces import EventListener, ExpiryListener, LogListener
 from loggos.base.limits import SNAPSHOT_SLICE_BYTES
 from loggos.base.state_machine import EXPIRED, Outcome
 from loggos.node.feature_levels import NO_LEVEL
-from loggos.node.log_listeners import combine_listeners, flatten_listeners
+from loggos.node.log_listeners import Listeners
 from loggos.node.remote.codec import BatchItem, ItemKind
-from loggos.node.remote.mirror import FollowedMachine
+from loggos.node.remote.mirror import FollowedMachine, StateMachineMirror
 
 
 class ChunkBuffer:
@@ -58,13 +57,8 @@ class MirrorSet:
         self.machines = dict(machines)
         self.index = Index(0)
         self.stamps = Stamps(0, 0, NO_LEVEL)
-        self.listeners: dict[int, LogListener] = {}
+        self.listeners = Listeners(machines)
         self._pending_events: list[tuple[int, Index, Event]] = []  # (machine, index, event), consumed but not yet reported
-
-    def subscribe(self, machine: int, listener: LogListener) -> None:
-        """Register `listener` to be notified of the log commands that this child process sees for the state machine `machine`."""
-        assert machine in self.machines, machine
-        self.listeners[machine] = combine_listeners(self.listeners.get(machine), listener)
 
     def restore_steps(self, position: tuple[Index, Stamps], chunks: Mapping[int, ChunkBuffer]) -> Iterator[None]:
         """Load a snapshot's `chunks` into fresh copies of this child process's state machines, yielding between short steps.
@@ -78,7 +72,7 @@ class MirrorSet:
         for replace in replacements:
             replace()
         self.index, self.stamps = position
-        for listener in self.listeners.values():
+        for listener in self.listeners.all:
             listener.restored()
 
     def drop_pending_events(self) -> None:
@@ -95,56 +89,49 @@ class MirrorSet:
 
         `is_own` is True if this process proposed the command.
         """
+        followed = self.machines.get(item.machine)
+        if followed is None:
+            raise PeerError(f"received an item of state machine {item.machine}, which this process does not subscribe to")
         if self._pending_events and self._pending_events[0][1] != item.last:
             self._notify_events()
         if item.kind == ItemKind.COMMAND:
-            return self._apply(item)
+            return self._apply(followed, item)
         if item.kind == ItemKind.EVENT:
-            self._apply_event(item)
+            self._apply_event(followed.mirror, item)
         elif is_own:
             return self._notify_expired(item)
         return None
 
     def done(self, index: Index) -> None:
         """Notify this child process's log subscribers that a log entry, whose last operation has the zxid `index`, is applied."""
-        self._notify_events()
+        if self._pending_events:
+            self._notify_events()
         self.index = index
-        for listener in self.listeners.values():
-            listener.batch_done(index)
+        self.listeners.batch_done(index)
 
-    def _apply(self, item: BatchItem) -> Any:
-        followed = self._followed(item)
+    def _apply(self, followed: FollowedMachine, item: BatchItem) -> Any:
         outcome = followed.codec.decode(item.outcome)
         if followed.mirror is not None:
             followed.mirror.apply(Index(item.last - item.operations + 1), self.stamps, item.command, outcome)
         self.index = item.last
-        self._notify_events()
-        listener = self.listeners.get(item.machine)
-        if listener is not None:
-            listener.applied(item.last, item.command, outcome)
+        if self._pending_events:
+            self._notify_events()
+        for applied in self.listeners.of[item.machine].applied:
+            applied(item.last, item.command, outcome)
         return outcome
 
-    def _followed(self, item: BatchItem) -> FollowedMachine:
-        followed = self.machines.get(item.machine)
-        if followed is None:
-            raise PeerError(f"received an item of state machine {item.machine}, which this process does not subscribe to")
-        return followed
-
-    def _apply_event(self, item: BatchItem) -> None:
-        mirror = self._followed(item).mirror
+    def _apply_event(self, mirror: StateMachineMirror | None, item: BatchItem) -> None:
         if mirror is not None:
             self._pending_events.append((item.machine, item.last, mirror.handle_event(item.last, self.stamps, item.outcome)))
 
     def _notify_expired(self, item: BatchItem) -> Outcome:
-        for listener in flatten_listeners(self.listeners.get(item.machine)):
-            if isinstance(listener, ExpiryListener):
-                listener.on_expired(item.command)
+        for on_expired in self.listeners.of[item.machine].on_expired:
+            on_expired(item.command)
         return Outcome([EXPIRED], [EXPIRED], "the command's deadline had passed")
 
     def _notify_events(self) -> None:
         events = self._pending_events
         self._pending_events = []
         for machine, index, event in events:
-            for listener in flatten_listeners(self.listeners.get(machine)):
-                if isinstance(listener, EventListener):
-                    listener.on_event(index, event)
+            for on_event in self.listeners.of[machine].on_event:
+                on_event(index, event)

@@ -11,6 +11,8 @@ and then everything that the relays receive, in log order.
 - BEGIN, like INTERRUPTED, makes the outcome of all earlier proposals on that connection unknown (safety rule 12).
 - Batches that do not concern a subscriber, such as znode writes, only advance its index and clock. That progress is sent at most
   every REMOTE_PROGRESS_MS, and before the answer to a read barrier. A frame per batch would wake every process for each write.
+- In a *burst* of batches that no subscriber waits for, the node asks for no commit notices, and sends the batches together. Such
+  batches concern no subscriber, or hold other processes' commands for a state machine that sets `MIRRORS_MAY_LAG`.
 - The node's own snapshot takes precedence: it aborts a state transfer, which then restarts.
 - A subscriber that is ahead of this node, because the node restarted from an older snapshot, waits until the node catches up.
 
@@ -21,8 +23,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from itertools import chain
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from loggos.base.errors import OverloadedError
@@ -42,7 +43,6 @@ from loggos.node.remote.codec import (
     RemoteFrameType,
     encode_batch_head,
     encode_item,
-    size_of,
 )
 from loggos.node.remote.connection import RejectedConnection, RemoteCommand, RemoteConnection, RemoteProposal
 from loggos.node.replica import Replica
@@ -51,10 +51,9 @@ from loggos.node.wire import frame
 REMOTE_CONNECTIONS_MAX: Final = 64  # subscriber processes per node, including those that are reconnecting
 REMOTE_PROGRESS_MS: Final = 250  # how often a subscriber is sent the index while no command concerns it
 REMOTE_BATCH_BYTES: Final = 4 << 20  # a larger batch is sent to a subscriber in several frames
-# after this many batches in a row that concern no subscriber, and while they are at most this far apart, the subscribers need no
-# commit notices: the leader's next entry or heartbeat carries the commit index
-UNRELATED_BATCHES_MIN: Final = 64
-UNRELATED_GAP_MS_MAX: Final = 10
+BURST_BATCHES_MIN: Final = 16  # more than one request causes, so that a lone request is never delayed
+BURST_GAP_MS_MAX: Final = 10  # a longer pause between two batches ends a burst
+BURST_DEFER_MS: Final = 10  # how long a batch of a burst may wait for others before it is sent
 
 
 class _Relay(BaseLogListener):
@@ -64,12 +63,8 @@ class _Relay(BaseLogListener):
         self._server = server
         self._machine = machine
         self._applying: RemoteProposal | None = None
-
-    def _is_mirrored(self) -> bool:
-        for connection in self._server.subscribers.values():  # noqa: SIM110  # called for every write, so it avoids a generator
-            if self._machine in connection.mirrored:
-                return True
-        return False
+        self._encode = server.codecs[machine].encode
+        self._may_lag: bool = getattr(server.replica.registry.machines[machine], "MIRRORS_MAY_LAG", False)
 
     def _finish_proposal(self) -> RemoteProposal | None:
         """If a child process awaits the command that is being applied, stop counting it as pending and return its proposal."""
@@ -85,11 +80,11 @@ class _Relay(BaseLogListener):
 
     def on_expired(self, command: bytes) -> None:
         proposed = self._finish_proposal()
-        if proposed is not None:
-            number = proposed.connection.number
+        if proposed is not None and proposed.connection.number in self._server.subscribers:
+            connection = proposed.connection
             index = self._server.replica.index
-            item = BatchItem(ItemKind.EXPIRED, number, proposed.priority, self._machine, index, 0, command, b"")
-            self._server.add(item, item)
+            item = BatchItem(ItemKind.EXPIRED, connection.number, proposed.priority, self._machine, index, 0, command, b"")
+            self._server.add(connection, item)
 
     def has_waiters(self) -> bool:
         """Return whether a child process waits for the state machine to become active (feature_activation.py)."""
@@ -107,21 +102,19 @@ class _Relay(BaseLogListener):
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
         proposed = self._applying
         self._applying = None
-        if proposed is None and not self._is_mirrored():
-            return
-        encode = self._server.codecs[self._machine].encode
+        machine = self._machine
         owner, priority = (0, 0) if proposed is None else (proposed.connection.number, proposed.priority)
-        encoded = encode(outcome, False)
-        item = BatchItem(ItemKind.COMMAND, owner, priority, self._machine, index, len(outcome.codes), command, encoded)
-        if proposed is None:
-            self._server.add(item)
-            return
-        has_replies = proposed.connection.machines[self._machine].replies
-        self._server.add(item, item._replace(outcome=encode(outcome, True)) if has_replies else item)
+        for connection in list(self._server.subscribers.values()):
+            is_own = connection.number == owner
+            if is_own or machine in connection.mirrored:
+                encoded = self._encode(outcome, is_own and connection.machines[machine].replies)
+                item = BatchItem(ItemKind.COMMAND, owner, priority, machine, index, len(outcome.codes), command, encoded)
+                self._server.add(connection, item, is_awaited=is_own or not self._may_lag)
 
     def on_event(self, index: Index, event: Event) -> None:
-        if self._is_mirrored():
-            self._server.add(BatchItem(ItemKind.EVENT, 0, 0, self._machine, index, 0, b"", encode_event(event)))
+        for connection in list(self._server.subscribers.values()):
+            if self._machine in connection.mirrored:
+                self._server.add(connection, BatchItem(ItemKind.EVENT, 0, 0, self._machine, index, 0, b"", encode_event(event)))
 
     def on_discarded(self) -> None:
         """Ignore that the node has freed its state in order to install a peer's snapshot.
@@ -133,30 +126,11 @@ class _Relay(BaseLogListener):
         """Pass a message from another node's service on to the child processes that keep a copy of this state machine."""
         concerns = self._server.message_filters.get(self._machine)
         for connection in list(self._server.subscribers.values()):
-            if connection.mirrors(self._machine) and (concerns is None or concerns(message, connection.opened.name)):
+            if self._machine in connection.mirrored and (concerns is None or concerns(message, connection.opened.name)):
                 connection.post(frame(RemoteFrameType.PEER_MESSAGE, bytes((self._machine, sender)), message))
 
 
-class _PrimaryRelay(_Relay):
-    """The one relay that also passes on the callbacks that are the same for all state machines."""
-
-    def has_waiters(self) -> bool:
-        return self._server.has_waiters()
-
-    def batch_done(self, index: Index) -> None:
-        self._server.batch_done()
-
-    def interrupted(self) -> None:
-        self._server.interrupt_proposals()
-
-    def leader_changed(self, leader: NodeId, is_self: bool) -> None:
-        self._server.leader_changed(is_self)
-
-    def restored(self) -> None:
-        self._server.restored()
-
-
-class LogServer:
+class LogServer(BaseLogListener):
     """Serves the replicated log of the state machines `machines` to this node's child processes, over a local socket.
 
     `codecs` serialise each state machine's results. Create it before the log replica starts, then `await start(path)`.
@@ -169,7 +143,7 @@ class LogServer:
         self,
         env: Environment,
         replica: Replica,
-        machines: Iterable[int],
+        machines: Collection[int],
         codecs: Mapping[int, OutcomeCodec],
         *,
         cluster: str,
@@ -197,20 +171,20 @@ class LogServer:
         self._server: Server | None = None
         self._last_number = 0
         self._was_leader = False  # whether the subscribers were last notified that this node leads
-        self._items: list[tuple[BatchItem, list[Buffer]]] = []  # of the batch that is being applied
-        self._own: dict[int, dict[int, list[Buffer]]] = {}  # connection → position in the batch → the item with its replies
+        self._items: dict[RemoteConnection, list[Buffer]] = {}  # the unsent ones of the batch that is being applied
         self._items_bytes = 0
-        self._is_batch_open = False  # a part of the batch that is being applied has been sent
+        self._is_awaited = False  # whether a subscriber may be waiting for that batch
         self._sent_level = 0  # the feature level of the last batch that was sent
         self._progress_alarm = Alarm(env.loop, self._end_progress_pause)
         self._is_progress_paused = False
         self._behind: dict[int, RemoteConnection] = {}  # by number: the subscribers that were not sent the latest batch
-        self._unrelated_batches = 0  # the batches since the last one that concerned a subscriber
-        self._unrelated_s = 0.0  # when the last of them was applied
+        self._burst_batches = 0  # how many batches that no subscriber waits for have followed each other closely
+        self._burst_until_s = 0.0  # when the burst ends, unless another batch arrives
+        self._flush_alarm = Alarm(env.loop, self._flush)
+        replica.subscribe(next(iter(machines)), self)  # for the callbacks that are the same for all state machines
         for machine in machines:
             assert machine in self.codecs, f"state machine {machine} has no codec for its outcomes"
-            relay_type = _Relay if self.event_signatures else _PrimaryRelay
-            replica.subscribe(machine, relay_type(self, machine))
+            replica.subscribe(machine, _Relay(self, machine))
             self.event_signatures[machine] = signatures(getattr(replica.registry.machines[machine], "CONSUMES", ()))
 
     async def start(self, path: str) -> None:
@@ -245,75 +219,66 @@ class LogServer:
 
     # --- to the subscribers -----------------------------------------------------------------------------------------------------
 
-    def add(self, item: BatchItem, own: BatchItem | None = None) -> None:
-        """Queue `item`, an applied log command or an event between state machines, for sending to the node's child processes.
-
-        `own`, if given, is the same item with the replies for the client added. It goes to the child that proposed the command.
-        """
+    def add(self, connection: RemoteConnection, item: BatchItem, is_awaited: bool = True) -> None:
+        """Queue `item`, an applied log command or an event between state machines, for sending to a child process."""
         buffers = encode_item(item)
-        if own is not None:
-            self._own.setdefault(own.owner, {})[len(self._items)] = buffers if own is item else encode_item(own)
-        self._items.append((item, buffers))
-        self._items_bytes += size_of(buffers)
+        self._items.setdefault(connection, []).extend(buffers)
+        self._items_bytes += sum(map(len, buffers))
+        self._is_awaited = self._is_awaited or is_awaited
         if self._items_bytes > REMOTE_BATCH_BYTES:
-            self._emit(is_done=False)
+            self._emit(is_done=False, defer=False)
 
-    def _emit(self, is_done: bool) -> None:
+    def _emit(self, is_done: bool, defer: bool) -> None:
         registry = self.replica.registry
-        concerns_all = self._is_batch_open or self._sent_level != registry.stamps.level
-        self._is_batch_open = not is_done
-        self._sent_level = registry.stamps.level
-        items = self._items
-        self._items = []
-        self._items_bytes = 0
-        owned = self._own
-        self._own = {}
         head = encode_batch_head(registry.stamps, registry.index, is_done)
-        common: dict[tuple[int, ...], list[Buffer]] = {}  # by the set of mirrored state machines
-        for connection in list(self.subscribers.values()):
-            own = owned.get(connection.number)
-            mirrored = connection.mirrored
+        for connection, items in self._items.items():
             self._behind.pop(connection.number, None)
-            if own is None and mirrored in common:
-                connection.post(common[mirrored])
-                continue
-            parts = [
-                buffers if own is None else own.get(position, buffers)
-                for position, (item, buffers) in enumerate(items)
-                if item.machine in mirrored or item.owner == connection.number
-            ]
-            if not parts and not concerns_all:
-                self._behind[connection.number] = connection
-                continue
-            buffers = frame(RemoteFrameType.BATCH, head, *chain(*parts))
-            if own is None:
-                common[mirrored] = buffers
-            connection.post(buffers)
+            connection.post(frame(RemoteFrameType.BATCH, head, *items), defer=defer)
+        self._items = {} if is_done else {connection: [] for connection in self._items}
+        self._items_bytes = 0
+        if defer:
+            self._flush_alarm.within(BURST_DEFER_MS)
 
-    def batch_done(self) -> None:
+    def _flush(self) -> None:
+        for connection in list(self.subscribers.values()):
+            connection.flush()
+
+    def batch_done(self, index: Index) -> None:
         """Send a fully applied log entry to the child processes, and retry the proposals that were held back by overload.
 
         Those that the entry does not concern only get a rate-limited update of the log index.
         """
-        if self._items or self._is_batch_open or self._sent_level != self.replica.registry.stamps.level:
-            self._unrelated_batches = 0
-            self._emit(is_done=True)
-        else:
-            self._unrelated_batches += 1
-            self._unrelated_s = self.env.clock.monotonic()
-            self._behind.update(self.subscribers)
-        if not self._is_progress_paused:
+        level = self.replica.registry.stamps.level
+        if level != self._sent_level:
+            self._sent_level = level
+            self._items = {connection: self._items.get(connection, []) for connection in self.subscribers.values()}
+            self._is_awaited = True
+        now_s = self.env.clock.monotonic()
+        self._burst_batches = 0 if self._is_awaited or now_s > self._burst_until_s else self._burst_batches + 1
+        self._burst_until_s = now_s + BURST_GAP_MS_MAX / 1000
+        self._is_awaited = False
+        self._behind.update(self.subscribers)
+        if self._items:
+            self._emit(is_done=True, defer=self._burst_batches >= BURST_BATCHES_MIN)
+        if self._behind and not self._is_progress_paused:
             self._end_progress_pause()
-        self._retry_held()
+        if any(self.held.values()):
+            self._retry_held()
         if self._sync_queue:
             self._sync_requested.set()  # a subscriber may be waiting for this index
 
     def has_waiters(self) -> bool:
         """Return whether the leader should announce each commit to this node at once, for the sake of its child processes."""
-        gap_ms = (self.env.clock.monotonic() - self._unrelated_s) * 1000
-        if self._unrelated_batches >= UNRELATED_BATCHES_MIN and gap_ms <= UNRELATED_GAP_MS_MAX:
+        if self._burst_batches >= BURST_BATCHES_MIN and self.env.clock.monotonic() <= self._burst_until_s:
             return self.replica.outbox.has_sent or self.replica.barriers.has_pending
         return bool(self.subscribers)
+
+    def needs_every_command(self) -> bool:
+        """Return False, because the relay of each state machine decides that."""
+        return False
+
+    def on_discarded(self) -> None:
+        """Ignore that the node has freed its state, as the relays do."""
 
     def send_progress(self, connection: RemoteConnection) -> None:
         """Send this node's current log index to a child process if it lacks it. Do not call this while applying an entry."""
@@ -328,16 +293,16 @@ class LogServer:
                 self.send_progress(connection)
             self._progress_alarm.within(REMOTE_PROGRESS_MS)
 
-    def leader_changed(self, is_self: bool) -> None:
+    def leader_changed(self, leader: NodeId, is_self: bool) -> None:
         """Report the current leader to all child processes, and give up on their proposals if this node has stopped leading."""
         for connection in list(self.subscribers.values()):
             self.send_progress(connection)
             connection.post(self._leader_frame())
         if self._was_leader and not is_self:
-            self.interrupt_proposals()  # after LEADER, so that a subscriber makes no decision as leader under the next epoch
+            self.interrupted()  # after LEADER, so that a subscriber makes no decision as leader under the next epoch
         self._was_leader = is_self
 
-    def interrupt_proposals(self) -> None:
+    def interrupted(self) -> None:
         """Notify all child processes that the outcome of their pending proposals is unknown, and drop those not yet submitted.
 
         Decisions made while this node led must not reach another leader, even if they are still in transit (safety rule 13).
@@ -439,7 +404,7 @@ class LogServer:
             piece = next(slices, None)
             if piece is None:
                 break
-            connection.post(frame(RemoteFrameType.CHUNK, bytes((piece[0],)), piece[1]))
+            connection.post(frame(RemoteFrameType.CHUNK, bytes((piece[0],)), piece[1]), defer=True)
             if connection.is_full() or (clock.monotonic() - turn_s) * 1000 >= self.state_turn_ms:
                 if not await connection.drain():
                     connection.disconnect("the state transfer has stalled")

@@ -66,14 +66,13 @@ class UsersListener(TableListener):
 
     def __init__(self, access: AccessControl) -> None:
         self._access = access
-        self._watches = [table.watch() for table in access.users.tables]
+        self.watches = [table.watch() for table in access.users.tables]
 
     def batch_done(self, index: Index) -> None:
-        if any(self._watches):
-            self.restored()
+        self.restored()
 
     def restored(self) -> None:
-        for watch in self._watches:
+        for watch in self.watches:
             watch.clear()
         self._access.users_changed()
 

@@ -46,8 +46,11 @@ class _EnforcementGuard(TableListener):
     def __init__(self, users: UsersStateMachine, fatal: Callable[[BaseException], None]) -> None:
         self._users = users
         self._fatal = fatal
+        self._changed = users.switches.watch()
+        self.watches = (self._changed,)
 
     def batch_done(self, index: Index) -> None:
+        self._changed.clear()
         self.restored()
 
     def restored(self) -> None:
