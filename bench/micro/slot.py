@@ -21,7 +21,7 @@ from typing import Any
 
 from loggos.app.build import Node, start_node
 from loggos.base.errors import StorageError
-from loggos.base.interfaces import Buffer, ProtocolFactory
+from loggos.base.interfaces import Buffer, ProtocolFactory, WriteCallback
 from loggos.bench import wire
 from loggos.host.environment import HostClock, HostEntropy
 from loggos.host.loop import freeze_gc, run
@@ -139,12 +139,15 @@ class MemoryFile:
     async def read(self, offset: int, size_bytes: int) -> bytes:
         return bytes(self.data[offset : offset + size_bytes])
 
-    def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
+    def start_write_sync(self, offset: int, chunks: Sequence[Buffer], done: WriteCallback) -> None:
         data = b"".join(chunks)
         self.data[offset : offset + len(data)] = data
-        done: asyncio.Future[None] = self._loop.create_future()
-        self._loop.call_soon(done.set_result, None)
-        return done
+        self._loop.call_soon(done, None)
+
+    def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
+        written: asyncio.Future[None] = self._loop.create_future()
+        self.start_write_sync(offset, chunks, lambda _: written.set_result(None))
+        return written
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
         await self.write_sync(offset, chunks)

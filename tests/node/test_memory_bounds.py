@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, cast
 
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot, make_ballot
+from loggos.base.interfaces import WriteCallback
 from loggos.base.limits import DISK_RESERVE_BYTES
 from loggos.consensus.paxos.engine import Paxos
 from loggos.consensus.paxos.messages import Accept, Accepted, Fetch, Heartbeat, Learn
@@ -40,18 +41,16 @@ class HeldJournal:
 
     def __init__(self) -> None:
         self.batches: list[list[int]] = []
-        self.gate: asyncio.Future[None] | None = None
+        self.callbacks: list[WriteCallback] = []
 
-    def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> Awaitable[None]:
+    def append(self, hard_state: HardState | None, entries: Sequence[Entry], done: WriteCallback, *, sync: bool) -> bool:
+        assert not self.callbacks, "one batch is in flight at a time"
         self.batches.append([entry.slot for entry in entries])
-        self.gate = asyncio.get_running_loop().create_future()
-        return self.gate
+        self.callbacks.append(done)
+        return True
 
-    async def done(self) -> None:
-        assert self.gate is not None
-        self.gate.set_result(None)
-        for _ in range(4):
-            await asyncio.sleep(0)
+    def done(self) -> None:
+        self.callbacks.pop()(None)
 
 
 class Clock:
@@ -108,18 +107,22 @@ class Bench:
         hard_state = STATE if entries else None
         ready = Ready(self.number, hard_state, entries, bool(entries), messages_after=after, committed=committed)
         self.persister.add(ready)
-        return self.persister.start_next_batch()
+        return self.number in self.owner.released
 
 
-def test_pump_says_whether_something_was_released_and_leaves_telling_to_its_caller() -> None:
+def queued_readys(persister: Persister) -> int:
+    return sum([len(write.readys) for write in persister._pending])
+
+
+def test_a_ready_with_nothing_to_wait_for_is_released_at_once_and_its_caller_flushes() -> None:
     async def main() -> None:
         bench = Bench(batch_bytes_max=3_000, pending_bytes_max=1 << 20)
-        assert not bench.persister.start_next_batch(), "there is nothing"
+        assert bench.persister.idle, "there is nothing"
         assert bench.add(say=Fetch(Slot(1))) and bench.owner.released == [1]
         assert not bench.add(entry(1)), "it is written now"
         assert not bench.add(say=Fetch(Slot(2))), "it waits behind the write"
         assert bench.owner.released == [1] and bench.owner.done == []
-        await bench.journal.done()
+        bench.journal.done()
         assert bench.owner.released == [1, 2, 3] and bench.persister.idle
         bench.task.cancel()
 
@@ -134,15 +137,15 @@ def test_the_owner_is_notified_behind_whatever_was_released() -> None:
         bench.add(entry(1), say=Fetch(Slot(1)))
         bench.add(say=Fetch(Slot(2)))
         bench.add(say=Fetch(Slot(3)))
-        await bench.journal.done()
+        bench.journal.done()
         assert bench.owner.released == [1, 2, 3]
         assert bench.owner.done == [1, 3], "each time before anything else may happen"
         bench.add(entry(2))
         bench.add(say=Fetch(Slot(4)))
         bench.add(entry(3))  # one batch with what goes before it
-        await bench.journal.done()
+        bench.journal.done()
         assert bench.owner.released == [1, 2, 3, 4] and bench.owner.done == [1, 3, 4]
-        await bench.journal.done()
+        bench.journal.done()
         assert bench.owner.released == [1, 2, 3, 4, 5, 6] and bench.owner.done == [1, 3, 4, 6]
         bench.task.cancel()
 
@@ -156,7 +159,7 @@ def test_batches_are_of_bounded_size_and_in_order() -> None:
             bench.add(entry(slot))  # 1,000 bytes each
         bench.add(entry(9, 5_000))
         for _ in range(5):
-            await bench.journal.done()
+            bench.journal.done()
         assert bench.journal.batches == [[1], [2, 3, 4], [5, 6, 7], [8], [9]]
         assert bench.owner.released == list(range(1, 10)) and bench.persister.pending_bytes == 0 and bench.persister.idle
         bench.task.cancel()
@@ -172,10 +175,10 @@ def test_the_owner_is_informed_when_too_much_waits_and_when_half_is_written() ->
         assert bench.owner.pressed == []
         bench.add(entry(7))
         assert bench.owner.pressed == [True] and bench.persister.pending_bytes == 7_000
-        await bench.journal.done()
-        await bench.journal.done()
+        bench.journal.done()
+        bench.journal.done()
         assert bench.owner.pressed == [True] and bench.persister.pending_bytes == 4_000
-        await bench.journal.done()
+        bench.journal.done()
         assert bench.owner.pressed == [True, False] and bench.persister.pending_bytes == 2_000
         bench.task.cancel()
 
@@ -188,16 +191,16 @@ def test_readys_without_anything_to_write_do_not_pile_up_behind_a_disk_that_does
         bench.add(entry(1))
         for number in range(3):
             bench.add(say=Accepted(BALLOT, Slot(1), Slot(1), Slot(number)))
-        assert len(bench.persister._pending) == 3, "an ordinary write is on its way"
+        assert queued_readys(bench.persister) == 3, "an ordinary write is on its way"
         bench.clock.now = 10.0
         for number in range(100):
             bench.add(say=Accepted(BALLOT, Slot(1), Slot(1), Slot(number)), committed=(entry(1), entry(2)))
         bench.add(entry(2), say=Accepted(BALLOT, Slot(2), Slot(2), Slot(1)))
         for number in range(100):
             bench.add(say=Accepted(BALLOT, Slot(2), Slot(2), Slot(number)))
-        assert len(bench.persister._pending) == 5
-        await bench.journal.done()
-        await bench.journal.done()
+        assert queued_readys(bench.persister) == 5
+        bench.journal.done()
+        bench.journal.done()
         assert bench.owner.released[-1] == bench.number and bench.owner.released == sorted(bench.owner.released)
         reported = [outgoing.message for outgoing in bench.owner.said]
         assert reported[-1] == Accepted(BALLOT, Slot(2), Slot(2), Slot(99)) and len(reported) == 5
@@ -262,7 +265,7 @@ class SmallReplica(Replica):
 def held_bytes(replica: Any) -> int:
     """Entries that wait for the disk."""
     persister = replica.persister
-    return sum([len(entry.payload) for ready in [*persister._pending, *persister._in_flight] for entry in ready.entries])
+    return sum([len(entry.payload) for write in [*persister._pending, persister._in_flight] if write for entry in write.entries])
 
 
 def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_and_follows_again() -> None:
@@ -279,7 +282,7 @@ def test_a_follower_with_a_full_disk_holds_a_bounded_part_of_what_others_write_a
             await cluster.propose(leader.number, b"%d=1" % (number % 50) + b"." * 5_000)
             await asyncio.sleep(0.05)
             largest = max(largest, held_bytes(full.replica))
-            assert len(full.replica.persister._pending) < 300
+            assert queued_readys(full.replica.persister) < 300
         assert 90_000 < largest < 130_000, largest
         assert leader.replica.index >= 400 and full.runs and full.logged("disk backlog full")
         site.hosts[full.number].device.faults.reset()

@@ -8,8 +8,9 @@ from typing import Any, cast
 
 import pytest
 
-from loggos.base.errors import OutOfSpaceError
+from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Slot
+from loggos.base.interfaces import WriteCallback
 from loggos.consensus.types import Entry, EntryKind, HardState, Ready
 from loggos.node.persister import PendingReady, Persister
 from loggos.sim.environment.hosts import SimEnvironment
@@ -28,6 +29,14 @@ class Batch:
 class HeldJournal:
     def __init__(self) -> None:
         self.batches: list[Batch] = []
+        self.is_segment_full = False
+
+    def append(self, hard_state: HardState | None, entries: Sequence[Entry], done: WriteCallback, *, sync: bool) -> bool:
+        if self.is_segment_full:
+            return False
+        self.batches.append(Batch(hard_state, entries, sync))
+        self.batches[-1].gate.add_done_callback(lambda gate: done(gate.exception()))
+        return True
 
     def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> Awaitable[None]:
         self.batches.append(Batch(hard_state, entries, sync))
@@ -39,6 +48,7 @@ class Owner:
 
     def __init__(self) -> None:
         self.durable: list[int] = []
+        self.errors: list[BaseException] = []
 
     def ready_durable(self, ready: PendingReady) -> None:
         self.durable.append(ready.number)
@@ -50,7 +60,7 @@ class Owner:
     def on_backpressure(self, on: bool) -> None: ...
 
     def fatal(self, error: BaseException) -> None:
-        raise error
+        self.errors.append(error)
 
 
 def ready(number: int, promised: int | None, *slots: int, sync: bool = True) -> Ready:
@@ -80,7 +90,6 @@ async def behind_a_first(*waiting: Ready) -> tuple[HeldJournal, Owner, asyncio.T
     task = asyncio.ensure_future(persister.run())
     for each in (ready(1, 3, 1), *waiting):
         persister.add(each)
-        persister.start_next_batch()
     assert len(journal.batches) == 1, "one batch is in flight"
     return journal, owner, task
 
@@ -99,7 +108,7 @@ def test_readys_that_leave_together_keep_the_newest_promise(last: int | None) ->
         assert merged.slots == [2, 3, 4] and merged.sync and owner.durable == [1]
         merged.gate.set_result(None)
         await asyncio.sleep(1)
-        assert owner.durable == [1, 2, 3, 4]
+        assert owner.durable == [1, 2, 3, 4] and not owner.errors
         task.cancel()
 
     run(scenario())
@@ -108,6 +117,7 @@ def test_readys_that_leave_together_keep_the_newest_promise(last: int | None) ->
 def test_a_batch_that_found_the_disk_full_is_written_again_whole() -> None:
     async def scenario() -> None:
         journal, owner, task = await behind_a_first(ready(2, 5, 2), ready(3, 7, 3))
+        journal.is_segment_full = True
         journal.batches[0].gate.set_result(None)
         await until(lambda: len(journal.batches) == 2)
         journal.batches[1].gate.set_exception(OutOfSpaceError("full"))
@@ -117,7 +127,36 @@ def test_a_batch_that_found_the_disk_full_is_written_again_whole() -> None:
         assert owner.durable == [1]
         again.gate.set_result(None)
         await asyncio.sleep(1)
-        assert owner.durable == [1, 2, 3]
+        assert owner.durable == [1, 2, 3] and not owner.errors
         task.cancel()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_segment_full", [False, True])
+def test_a_failed_write_stops_the_node_and_is_not_reported_as_durable(is_segment_full: bool) -> None:
+    async def scenario() -> None:
+        journal, owner, task = await behind_a_first(ready(2, 5, 2))
+        journal.is_segment_full = is_segment_full
+        journal.batches[0].gate.set_result(None)
+        await until(lambda: len(journal.batches) == 2)
+        error = StorageError("input/output error")
+        journal.batches[1].gate.set_exception(error)
+        await asyncio.sleep(1)
+        assert owner.errors == [error] and owner.durable == [1]
+        task.cancel()
+
+    run(scenario())
+
+
+def test_a_write_that_ends_after_the_node_has_stopped_starts_no_other() -> None:
+    async def scenario() -> None:
+        journal, owner, task = await behind_a_first(ready(2, 5, 2))
+        await asyncio.sleep(1)
+        task.cancel()
+        await asyncio.wait([task])
+        journal.batches[0].gate.set_result(None)
+        await asyncio.sleep(1)
+        assert owner.durable == [] and len(journal.batches) == 1
 
     run(scenario())

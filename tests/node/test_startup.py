@@ -12,7 +12,7 @@ import pytest
 from crc32c import crc32c
 
 from loggos.base.errors import ConfigError, DamageError
-from loggos.base.interfaces import Buffer, Environment
+from loggos.base.interfaces import Buffer, Environment, WriteCallback
 from loggos.consensus.types import Role
 from loggos.sim.environment.hosts import SimEnvironment, SimHost
 from loggos.sim.environment.inodes import FileNode
@@ -144,6 +144,9 @@ class CountingFile:
         future = asyncio.ensure_future(self._file.write_sync(offset, chunks))
         future.add_done_callback(lambda _: self._on_change())
         return future
+
+    def start_write_sync(self, offset: int, chunks: Sequence[Buffer], done: WriteCallback) -> None:
+        asyncio.ensure_future(self.write_sync(offset, chunks)).add_done_callback(lambda write: done(write.exception()))
 
 
 class DyingSite(SimHosts):

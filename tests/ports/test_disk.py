@@ -26,6 +26,20 @@ def test_what_is_written_is_read(site: Platform) -> None:
     site.run(program)
 
 
+def test_callbacks_come_later_and_in_order_with_awaited_writes(site: Platform) -> None:
+    async def program(env: Environment) -> None:
+        file = await env.disk.open("log", create=True)
+        outcomes: list[tuple[int, BaseException | None]] = []
+        file.start_write_sync(0, [b"111"], lambda error: outcomes.append((1, error)))
+        file.start_write_sync(0, [b"22"], lambda error: outcomes.append((2, error)))
+        assert not outcomes
+        await file.write_sync(0, [b"3"])
+        assert outcomes == [(1, None), (2, None)]
+        assert await file.read(0, 100) == b"321"
+
+    site.run(program)
+
+
 def test_a_gap_reads_as_zeros(site: Platform) -> None:
     async def program(env: Environment) -> None:
         file = await env.disk.open("log", create=True)

@@ -7,12 +7,13 @@ stops the disk before the n-th operation from now (PowerCut is raised, a write i
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.base.interfaces import Buffer
+from loggos.base.interfaces import Buffer, WriteCallback
 
 SECTOR_BYTES = 512
 
@@ -56,11 +57,23 @@ class MemoryFile:
         self.disk.step("sync", self.path)
         self.inode.durable = bytes(self.inode.live)
 
-    def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
-        return self._write_sync(offset, list(chunks))
+    def start_write_sync(self, offset: int, chunks: Sequence[Buffer], done: WriteCallback) -> None:
+        def report(syncing: asyncio.Future[None]) -> None:
+            if not syncing.cancelled():
+                done(syncing.exception())
 
-    async def _write_sync(self, offset: int, chunks: Sequence[Buffer]) -> None:
+        try:
+            self._put(offset, chunks)
+        except (PowerCut, StorageError, OutOfSpaceError) as error:
+            asyncio.get_running_loop().call_soon(done, error)
+        else:
+            asyncio.ensure_future(self._sync_batch()).add_done_callback(report)
+
+    async def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> None:
         self._put(offset, chunks)
+        await self._sync_batch()
+
+    async def _sync_batch(self) -> None:
         await self.disk.pause()
         if self.disk.cut_in_batch is not None:
             if self.disk.cut_in_batch == 0:

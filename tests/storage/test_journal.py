@@ -9,6 +9,7 @@ import pytest
 
 from loggos.base.errors import OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Slot
+from loggos.base.limits import JOURNAL_SECTOR_BYTES
 from loggos.consensus.types import Entry, EntryKind, HardState
 from loggos.storage.journal import Journal, RecoveredJournal, open_journal
 from loggos.storage.recovery import segment_path
@@ -130,10 +131,12 @@ def test_two_batches_in_flight_are_refused() -> None:
     async def main() -> None:
         disk = MemoryDisk()
         journal = (await reopen(disk)).journal
-        first = journal.persist(None, [entry(1)], sync=True)
-        with pytest.raises(AssertionError):
-            journal.persist(None, [entry(2)], sync=True)
-        await first
+        first = asyncio.get_running_loop().create_future()
+        disk.operations.clear()
+        assert journal.append(None, [entry(1)], first.set_result, sync=True)
+        assert not journal.append(None, [entry(2)], first.set_result, sync=True)
+        assert await first is None
+        assert [what for what, _ in disk.operations] == ["write", "sync"]
 
     asyncio.run(main())
 
@@ -369,7 +372,7 @@ def test_a_promise_that_met_a_full_disk_is_no_hint_when_it_comes_again() -> None
         disk = MemoryDisk()
         journal = (await reopen(disk)).journal
         slot = 0
-        while journal._fits(0):  # the next batch of any size needs a new segment
+        while journal._position + 2 * JOURNAL_SECTOR_BYTES <= SEGMENT_BYTES:  # the next batch of any size needs a new segment
             slot += 1
             await journal.persist(state(257), [entry(slot)], sync=True)
         disk.free = 0

@@ -117,7 +117,7 @@ def test_a_node_may_stop_before_it_awaits_a_write(size_bytes: int) -> None:
         journal = await begun(MemoryDisk())
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
-            journal.persist(state(257), [entry(1, size_bytes)], sync=True)
+            journal.append(state(257), [entry(1, size_bytes)], lambda _: None, sync=True)
         assert [str(each.message) for each in caught if "Journal." in str(each.message)] == []
 
     asyncio.run(main())
@@ -170,7 +170,9 @@ def test_a_hard_state_that_another_batch_saves_first_needs_none_of_its_own() -> 
         journal = await with_many_segments(disk)
         for promised in range(filled):
             await journal.persist(state(257 + promised), [], sync=True)
-        persisting = journal.persist(state(999), [], sync=True)
+        outcome = asyncio.get_running_loop().create_future()
+        has_begun = journal.append(state(999), [], outcome.set_result, sync=True)
+        persisting = outcome if has_begun else journal.persist(state(999), [], sync=True)
         removing = asyncio.ensure_future(journal.remove_before(Slot(20)))
         await asyncio.sleep(0)
         await persisting

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
 
 import pytest
 
@@ -11,7 +10,7 @@ from loggos.base.errors import DamageError
 from loggos.base.ids import Ballot, Slot
 from loggos.consensus.types import HardState
 from loggos.storage import file_io
-from loggos.storage.journal import Journal
+from loggos.storage.journal import Batch, Journal
 from loggos.storage.journal_format import Header
 from loggos.storage.recovery import JournalRecovery
 from tests.storage.histories import History
@@ -31,14 +30,9 @@ def found_by(journal_type: type[Journal] = Journal, recovery_type: type[JournalR
 
 
 class AcknowledgesBeforeSync(Journal):
-    async def _await_durable(self, write: Awaitable[None]) -> None:
-        async def swallow() -> None:
-            try:
-                await write
-            except BaseException:
-                return
-
-        self.kept = asyncio.ensure_future(swallow())
+    def _submit(self, batch: Batch) -> None:
+        asyncio.get_running_loop().call_soon(self._on_written, None)
+        batch.file.start_write_sync(batch.position, batch.chunks, lambda _: None)
 
 
 class ForgetsThePromise(Journal):

@@ -380,7 +380,7 @@ def test_the_kinds_of_journal_records_are_pinned() -> None:
 
 def test_a_fresh_journal_has_written_its_opening_and_no_more() -> None:
     async def main() -> None:
-        assert (await begun(MemoryDisk())).bytes_written == journal_format.OPENING_BYTES + journal_format.HARD_BYTES
+        assert (await begun(MemoryDisk())).bytes_written == journal_format.OPENING_BYTES
 
     asyncio.run(main())
 

@@ -23,6 +23,7 @@ from loggos.base.ids import Index, NodeId
 
 Buffer = bytes | bytearray | memoryview
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
+WriteCallback = Callable[[BaseException | None], None]  # receives None once a write is durable, or else the write's error
 
 
 class Clock(Protocol):
@@ -76,10 +77,16 @@ class File(Protocol):
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
         """Write the chunks consecutively from `offset` and fdatasync them. The result completes when they are durable.
 
-        This is the hot path, with one call per batch of the write-ahead log. The write starts at the call, not when it is
-        awaited, and writes on one `Disk` start in call order. The chunks must not change until the write completes.
+        The write starts at the call, not when it is awaited, and writes on one `Disk` start in call order. The chunks must not
+        change until the write completes.
         """
         ...
+
+    def start_write_sync(self, offset: int, chunks: Sequence[Buffer], done: WriteCallback) -> None:
+        """Write like `write_sync`, but pass the outcome to `done`, which saves a future and a task switch.
+
+        `done` is called on the event loop, and never before this method has returned.
+        """
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write without syncing. The data is durable only after a later `sync`."""

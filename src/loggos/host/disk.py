@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from loggos.base.errors import ConfigError, OutOfSpaceError, StorageError
-from loggos.base.interfaces import Buffer
+from loggos.base.interfaces import Buffer, WriteCallback
 from loggos.base.limits import DIRECT_WRITE_BYTES_MAX
 from loggos.host import direct_io
 from loggos.host.buffer_pool import BufferPool, is_page_aligned
@@ -108,7 +108,11 @@ class HostFile:
 
     def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
         """Start writing the chunks at `offset`, and return an awaitable that completes when they are durable."""
-        return self._disk.write_sync(self, offset, chunks)
+        return self._disk.journal_thread.submit_awaited(self, offset, chunks)
+
+    def start_write_sync(self, offset: int, chunks: Sequence[Buffer], done: WriteCallback) -> None:
+        """Start writing the chunks at `offset`, and call `done` with None when they are durable, or with the error."""
+        self._disk.journal_thread.submit(Write(self, offset, chunks, done))
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write the chunks at `offset`, without syncing."""
@@ -302,9 +306,8 @@ class HostDisk:
         self._buffer_pool = BufferPool(BULK_PAGES_BYTES)
         self._loop = loop
         self._lock = _lock_directory(root)
-        self._journal = JournalThread(loop)
+        self.journal_thread = JournalThread(loop)
         self._others = ThreadPoolExecutor(max_workers=1, thread_name_prefix="loggos-disk")
-        self._is_closed = False
         self._measured: os.statvfs_result | None = None
 
     def close(self) -> None:
@@ -312,35 +315,20 @@ class HostDisk:
 
         Writes that take longer than `close_timeout_s` are abandoned, and the directory then stays locked until the process exits.
         """
-        if self._stop_journal(self._close_timeout_s):
+        if self.journal_thread.stop(self._close_timeout_s):
             self._release()
 
     async def finish(self) -> None:
         """Finish the pending writes, stop the I/O threads and unlock the directory, without blocking the event loop."""
-        timeout_s = self._close_timeout_s
-        pending = [future for future in self._journal.pending() if not future.done()]
-        if pending and (await asyncio.wait(pending, timeout=timeout_s))[1]:
-            timeout_s = 0.0  # the timeout has already passed
-        if self._stop_journal(timeout_s):
+        is_drained = await self.journal_thread.drain(self._close_timeout_s)
+        if self.journal_thread.stop(self._close_timeout_s if is_drained else 0.0):
             await self._loop.run_in_executor(None, self._release)
-
-    def _stop_journal(self, timeout_s: float) -> bool:
-        self._is_closed = True
-        return self._journal.stop(timeout_s)
 
     def _release(self) -> None:
         self._others.shutdown(wait=True)
         for file in list(self.files):
             file._close()
         os.close(self._lock)
-
-    def write_sync(self, file: HostFile, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
-        """Submit a write to the thread that syncs the journal, and return a future that completes when it is durable."""
-        if self._is_closed:
-            raise StorageError(f"{file.path}: the data directory is closed")
-        future: asyncio.Future[None] = self._loop.create_future()
-        self._journal.submit(Write(file, offset, chunks, future))
-        return future
 
     async def run(self, work: Callable[..., Result], *args: object) -> Result:
         """Run `work(*args)` on the thread that does all disk I/O except journal writes, and return its result."""

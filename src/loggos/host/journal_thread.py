@@ -8,6 +8,7 @@
   large write is submitted at once, because large writes come with long iterations.
 - The two threads wake each other through pipes, because a write to a pipe releases the GIL. A thread that is woken by a queue or
   by `call_soon_threadsafe` finds the GIL still held, and must sleep and be woken a second time.
+- The callback of a write runs in the loop iteration that reads the wake-up.
 - A sync that hangs blocks neither the event loop nor the exit of the process.
 
 Linux native AIO (a copy on the loop's thread, and fdatasync through io_submit) was measured and rejected. It needs no thread, but
@@ -22,12 +23,13 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 import msgspec
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.base.interfaces import Buffer
+from loggos.base.interfaces import Buffer, WriteCallback
 from loggos.host.sync_pool import SyncPool
 
 JOURNAL_HOLD_BYTES_MAX: Final = 4 << 10  # a batch up to this size is submitted at the end of the turn, a larger one at once
@@ -40,6 +42,8 @@ Outcome = StorageError | OutOfSpaceError | None
 class WritableFile(Protocol):
     """The blocking operations that the journal's I/O thread needs from a file. All may raise StorageError or OutOfSpaceError."""
 
+    path: str
+
     def write_now(self, offset: int, chunks: Sequence[Buffer]) -> None:
         """Write the chunks without syncing."""
 
@@ -51,16 +55,17 @@ class WritableFile(Protocol):
 
 
 class Write(msgspec.Struct, frozen=True):
-    """A file write that is queued for the journal's I/O thread, with the future that completes when it is durable."""
+    """A file write that is queued for the journal's I/O thread, with the callback that receives its outcome."""
 
     file: WritableFile
     offset: int
     chunks: Sequence[Buffer]
-    future: asyncio.Future[None]
+    done: WriteCallback
+    abandon: Callable[[], object] | None = None  # called instead if the disk is closed while the write hangs
 
 
 class JournalThread:
-    """A background thread that writes and syncs submitted file writes in order, and completes their futures on the event loop."""
+    """A background thread that writes and syncs submitted file writes in order, and reports their outcomes on the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -75,13 +80,16 @@ class JournalThread:
         self._held: list[Write] = []  # until the end of the loop iteration
         self._pending: deque[Write] = deque()
         self._done: deque[Outcome] = deque()  # the outcomes of the first pending writes
+        self._drained: asyncio.Future[None] | None = None  # what `drain` waits for
         # created when several files are first written at once
         self._sync_pool: SyncPool[list[Write], list[Outcome]] | None = None
         self._thread = threading.Thread(target=self._work, name="loggos-journal", daemon=True)
         self._thread.start()
 
     def submit(self, write: Write) -> None:
-        """Queue a write. Its future completes when the write is durable, or raises its error."""
+        """Queue a write. Raises StorageError if the thread has been stopped."""
+        if self._is_stopping:
+            raise StorageError(f"{write.file.path}: the data directory is closed")
         self._pending.append(write)
         self._held.append(write)
         if sum(map(len, write.chunks)) > JOURNAL_HOLD_BYTES_MAX:
@@ -89,15 +97,25 @@ class JournalThread:
         elif len(self._held) == 1:
             self._loop.call_soon(self._hand_over)
 
+    def submit_awaited(self, file: WritableFile, offset: int, chunks: Sequence[Buffer]) -> asyncio.Future[None]:
+        """Queue a write, and return a future that completes when the write is durable, or raises its error."""
+        future: asyncio.Future[None] = self._loop.create_future()
+        self.submit(Write(file, offset, chunks, partial(_resolve, future), future.cancel))
+        return future
+
     def _hand_over(self) -> None:
         if self._held:
             self._queue.append(self._held)
             self._held = []
             _wake(self._queued_writer)
 
-    def pending(self) -> list[asyncio.Future[None]]:
-        """Return the futures of the writes that have not completed."""
-        return [write.future for write in self._pending]
+    async def drain(self, timeout_s: float) -> bool:
+        """Wait until no write is pending, and return False if that takes more than `timeout_s`."""
+        if not self._pending:
+            return True
+        self._drained = self._loop.create_future()
+        drained, _ = await asyncio.wait((self._drained,), timeout=timeout_s)
+        return bool(drained)
 
     def stop(self, timeout_s: float) -> bool:
         """Stop the thread after the pending writes, waiting at most `timeout_s`. Return False if the disk hangs.
@@ -116,8 +134,10 @@ class JournalThread:
         if self._sync_pool is not None:
             self._sync_pool.stop()
         self._complete()
-        for future in self.pending():
-            future.cancel()
+        while self._pending:
+            write = self._pending.popleft()
+            if write.abandon is not None:
+                write.abandon()
         return is_done
 
     # --- on the journal thread --------------------------------------------------------------------------------------------------
@@ -157,7 +177,9 @@ class JournalThread:
 
     def _complete(self) -> None:
         while self._done and self._pending:
-            _resolve(self._pending.popleft().future, self._done.popleft())
+            self._pending.popleft().done(self._done.popleft())
+        if self._drained is not None and not self._pending:
+            _resolve(self._drained, None)
 
 
 def _wake(pipe: int) -> None:
@@ -185,7 +207,7 @@ def _attempt(work: Callable[..., None], *args: object) -> Outcome:
     return None
 
 
-def _resolve(future: asyncio.Future[None], error: Outcome) -> None:
+def _resolve(future: asyncio.Future[None], error: BaseException | None) -> None:
     if future.done():
         return  # the waiter was cancelled
     if error is None:

@@ -2,7 +2,8 @@
 
 The engine emits its work as a sequence of `Ready` objects, as in etcd's Raft. Each holds entries and a promised ballot to store,
 and messages that may be sent only afterwards. Readys that arrive during a write are merged into the next write, up to a size
-limit. A full disk is not a failure: the write is retried until there is space.
+limit. The journal calls back when a write is durable. A task is involved only if the journal cannot start a write at once, as at
+the end of a segment. A full disk is not a failure: the write is retried until there is space.
 
 The backlog is bounded. Only the parts of a Ready that persistence needs are kept, and the replica is notified at the limit so
 that it stops accepting entries. While the disk is stuck, consecutive Readys with nothing to write are replaced by the latest one;
@@ -12,7 +13,7 @@ the protocol repeats their messages if they are still needed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections import deque
 from typing import Final, Protocol
 
 import msgspec
@@ -31,19 +32,23 @@ ENTRY_OVERHEAD_BYTES = 200  # the size of an entry's Python objects
 
 
 class PendingReady(msgspec.Struct, frozen=True):
-    """One write request of the consensus engine: what to store in the journal, and the messages to send once it is durable."""
+    """What is kept of a write request of the consensus engine until it is durable, with the messages to send then."""
 
     number: int
     hard_state: HardState | None
-    entries: tuple[Entry, ...]
     must_sync: bool
     messages_after: tuple[Outgoing, ...]
-    size_bytes: int
+    writes: bool  # False if it has only messages that wait for earlier writes
 
-    @property
-    def writes(self) -> bool:
-        """Whether this request has anything to store in the journal, rather than only messages that wait for earlier writes."""
-        return bool(self.entries) or self.hard_state is not None
+
+class MergedWrite(msgspec.Struct):
+    """Consecutive write requests that share one write to the journal: all their entries, and their latest hard state."""
+
+    readys: list[PendingReady] = []
+    entries: list[Entry] = []
+    hard_state: HardState | None = None
+    must_sync: bool = False
+    size_bytes: int = 0
 
 
 class PersisterOwner(Protocol):
@@ -82,32 +87,49 @@ class Persister:
         self._clock = clock
         self._batch_bytes_max = batch_bytes_max
         self._pending_bytes_max = pending_bytes_max
-        self._pending: list[PendingReady] = []
-        self._in_flight: list[PendingReady] = []
+        self._pending: deque[MergedWrite] = deque()
+        self._in_flight: MergedWrite | None = None
+        self.idle = True  # whether nothing is being written or waiting to be written
         self.pending_bytes = 0  # includes the batch in flight
         self.has_backpressure = False
-        self._write: Awaitable[None] | None = None
-        self._started: asyncio.Future[None] | None = None  # what `run` waits for between writes
+        self._declined: asyncio.Queue[MergedWrite] = asyncio.Queue(1)  # the write in flight, if the journal could not start it
+        self._is_stopped = False
         self._since = 0.0
         self.batches = 0
         self._is_disk_full = False  # there was no space for the journal's next segment
 
     def add(self, ready: Ready) -> None:
-        """Queue a write request of the consensus engine. `start_next_batch` starts the write."""
-        entries = ready.entries
-        size_bytes = 0
-        for entry in entries:
-            size_bytes += len(entry.payload) + ENTRY_OVERHEAD_BYTES
-        waiting = PendingReady(ready.number, ready.hard_state, entries, ready.must_sync, ready.messages_after, size_bytes)
+        """Start writing a request of the consensus engine, or merge it into the next write if one is in progress.
+
+        A request with nothing to write or to wait for is reported at once, without `durable_done`.
+        """
+        writes = bool(ready.entries) or ready.hard_state is not None
+        waiting = PendingReady(ready.number, ready.hard_state, ready.must_sync, ready.messages_after, writes)
         pending = self._pending
-        if self._in_flight and pending and not waiting.writes and not pending[-1].writes and self._is_stuck():
-            pending[-1] = waiting
+        if not writes and self.idle:
+            self._owner.ready_durable(waiting)
             return
-        pending.append(waiting)
+        if not writes and pending and not pending[-1].readys[-1].writes and self._is_stuck():
+            pending[-1].readys[-1] = waiting
+            return
+        size_bytes = 0
+        for entry in ready.entries:
+            size_bytes += len(entry.payload) + ENTRY_OVERHEAD_BYTES
+        if not pending or pending[-1].size_bytes + size_bytes > self._batch_bytes_max:
+            pending.append(MergedWrite())
+        write = pending[-1]
+        write.readys.append(waiting)
+        write.entries += ready.entries
+        write.hard_state = ready.hard_state or write.hard_state
+        write.must_sync |= ready.must_sync
+        write.size_bytes += size_bytes
         self.pending_bytes += size_bytes
         if self.pending_bytes > self._pending_bytes_max and not self.has_backpressure:
             self.has_backpressure = True
             self._owner.on_backpressure(True)
+        if self.idle:
+            self.idle = False
+            self._start_next()
 
     def _is_stuck(self) -> bool:
         """Return whether the write-ahead log is stalled: its backlog is at the limit, the disk is full, or a write is too slow.
@@ -126,100 +148,55 @@ class Persister:
         """Return how long the journal write in progress has been waiting for the disk, or 0 if there is none."""
         return self._clock.monotonic() - self._since if self._in_flight else 0.0
 
-    @property
-    def idle(self) -> bool:
-        """Whether nothing is being written or waiting to be written."""
-        return not self._in_flight and not self._pending
+    def _start_next(self) -> None:
+        write = self._in_flight = self._pending.popleft()
+        if write.hard_state is None and not write.entries:
+            self._on_written(None)
+            return
+        self._since = self._clock.monotonic()
+        self.batches += 1
+        if not self._journal.append(write.hard_state, write.entries, self._on_written, sync=write.must_sync):
+            self._declined.put_nowait(write)
 
-    def start_next_batch(self) -> bool:
-        """Start writing the queued entries and promises to the journal, unless a write is in progress.
-
-        Return True if queued requests had nothing to write and were completed at once, so that their messages need flushing.
-        Raises StorageError if the journal has failed.
-        """
-        has_released = False
-        while self._pending and not self._in_flight:
-            readys = self._take()
-            hard_state, entries, sync = merge(readys)
-            if hard_state is None and not entries:
-                self._release(readys)
-                has_released = True
-                continue
-            self._in_flight = readys
-            self._since = self._clock.monotonic()
-            self.batches += 1
-            self._write = self._journal.persist(hard_state, entries, sync=sync)
-            if self._started is not None and not self._started.done():
-                self._started.set_result(None)
-        return has_released
-
-    def _take(self) -> list[PendingReady]:
-        """Dequeue and return the consensus engine's write requests for the next write to the journal (the write-ahead log).
-
-        They are limited in total size, but at least one is returned.
-        """
-        taken = self._pending
-        size_bytes = 0
-        for count, ready in enumerate(taken):
-            size_bytes += ready.size_bytes
-            if count and size_bytes > self._batch_bytes_max:
-                self._pending = taken[count:]
-                return taken[:count]
-        self._pending = []
-        return taken
+    def _on_written(self, error: BaseException | None) -> None:
+        """Report the requests of the write in flight as durable and start the next write, or stop the node after an error."""
+        if self._is_stopped:
+            return
+        if error is not None:
+            self._owner.fatal(error)
+            return
+        write = self._in_flight
+        assert write is not None
+        self._in_flight = None
+        self.pending_bytes -= write.size_bytes
+        for ready in write.readys:
+            self._owner.ready_durable(ready)
+        if self.has_backpressure and self.pending_bytes <= self._pending_bytes_max // 2:
+            self.has_backpressure = False
+            self._owner.on_backpressure(False)
+        self.idle = not self._pending
+        self._owner.durable_done()  # it may call `add`
+        if self._pending and self._in_flight is None:
+            self._start_next()
 
     async def run(self) -> None:
-        """Wait for each journal write, report its requests as durable, and start the next. This runs until the journal fails."""
-        loop = asyncio.get_running_loop()
-        while True:
-            if not self._in_flight:
-                self._started = loop.create_future()
-                await self._started
-            try:
-                await self._durable()
-            except LoggosError as error:
-                self._owner.fatal(error)
-                return
-            readys = self._in_flight
-            self._in_flight = []
-            self._release(readys)
-            self._owner.durable_done()
-            if self._pending and self.start_next_batch():
-                self._owner.durable_done()
+        """Complete the writes that the journal could not start at once. After this task has ended, nothing more is reported."""
+        try:
+            while True:
+                await self._persist(await self._declined.get())
+                self._on_written(None)
+        except LoggosError as error:
+            self._owner.fatal(error)
+        finally:
+            self._is_stopped = True
 
-    async def _durable(self) -> None:
+    async def _persist(self, write: MergedWrite) -> None:
         while True:
-            assert self._write is not None
             try:
-                await self._write
+                await self._journal.persist(write.hard_state, write.entries, sync=write.must_sync)
                 self._is_disk_full = False
                 return
             except OutOfSpaceError as error:
                 self._is_disk_full = True
                 self._owner.disk_full(error)
                 await asyncio.sleep(DISK_FULL_RETRY_MS / 1000)
-                hard_state, entries, sync = merge(self._in_flight)
-                self._write = self._journal.persist(hard_state, entries, sync=sync)
-
-    def _release(self, readys: list[PendingReady]) -> None:
-        for ready in readys:
-            self.pending_bytes -= ready.size_bytes
-            self._owner.ready_durable(ready)
-        if self.has_backpressure and self.pending_bytes <= self._pending_bytes_max // 2:
-            self.has_backpressure = False
-            self._owner.on_backpressure(False)
-
-
-def merge(readys: list[PendingReady]) -> tuple[HardState | None, list[Entry], bool]:
-    """Merge several of the consensus engine's write requests, `readys`, into one write to the write-ahead log.
-
-    Return the latest promised ballot and commit index (or None), all log entries in order, and whether an fsync is needed.
-    """
-    hard_state: HardState | None = None
-    entries: list[Entry] = []
-    sync = False
-    for ready in readys:
-        hard_state = ready.hard_state or hard_state
-        entries.extend(ready.entries)
-        sync = sync or ready.must_sync
-    return hard_state, entries, sync

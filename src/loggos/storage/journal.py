@@ -2,9 +2,9 @@
 
 It holds the accepted log entries and the hard state, which is the promised ballot and the slot up to which entries are chosen.
 
-1. `persist` writes one batch, with one write and one fdatasync. When it completes, that batch and all earlier ones are durable.
-2. Only one batch is in flight at a time (safety rule 7). The caller awaits each `persist` before the next, and the journal's own
-   bookkeeping batches (points 3, 4 and 6) take the same write lock. So a crash can tear only the last batch; see `recovery.py`.
+1. `append` starts one batch, with one write and one fdatasync. When it calls back, that batch and all earlier ones are durable.
+2. Only one batch is in flight at a time (safety rule 7), so a crash can tear only the last batch; see `recovery.py`. `append`
+   declines during a bookkeeping batch (points 3, 4 and 6), and if the segment is full. `persist` waits until it accepts.
 3. A batch never spans two segments. A segment is preallocated with zeros, and it and its name are synced before use. A full
    segment is sealed by a batch of its own once its successor exists. Every segment begins with the hard state and the owner's
    identity, so that older segments can be removed.
@@ -24,14 +24,15 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
+
+import msgspec
 
 from loggos.base.errors import DamageError, LoggosError, OutOfSpaceError, StorageError
 from loggos.base.ids import Ballot, Slot
-from loggos.base.interfaces import Buffer, Disk, File
+from loggos.base.interfaces import Buffer, Disk, File, WriteCallback
 from loggos.base.limits import DISK_FULL_RETRY_MS, JOURNAL_SECTOR_BYTES, SEGMENT_BYTES
 from loggos.consensus.types import Entry, HardState
 from loggos.storage import file_io, journal_format
@@ -39,28 +40,18 @@ from loggos.storage.recovery import NO_SLOT, JournalRecovery, ScanResult, Segmen
 
 FIRST_SEGMENT_BYTES: Final = 1 << 20  # small, so that a new node need not write 16 MiB of zeros before it serves
 DIRECTORY: Final = "journal"
-_ZEROS: Final = bytes(JOURNAL_SECTOR_BYTES)
 _SEAL_RESERVE_BYTES: Final = journal_format.next_sector(journal_format.SEAL_BATCH_BYTES)
 
 
-class _Done:
-    """An awaitable that completes at once. The write-ahead log returns it when a request to persist has nothing to write."""
+class Batch(msgspec.Struct, frozen=True):
+    """The encoded batch that is in flight to the disk."""
 
-    __slots__ = ()
-
-    def __await__(self) -> Generator[None, None, None]:
-        return
-        yield
-
-
-_DONE: Final = _Done()
-
-
-class _Deferred(partial[Awaitable[None]]):
-    """A call that is made when it is awaited. Unlike a coroutine it may be dropped, as by a node that stops during a write."""
-
-    def __await__(self) -> Generator[object, None, None]:
-        return self().__await__()
+    file: File
+    position: int
+    chunks: list[Buffer]
+    floor: int  # the floor that is durable once this batch is
+    started_s: float
+    done: WriteCallback
 
 
 class Journal:
@@ -95,9 +86,9 @@ class Journal:
         self._is_hard_state_pending = True  # the hard state or the floor changed since it was last written
         self._floor = found.floor
         self._floor_durable = found.floor
-        self._is_persisting = False
-        self._is_locked = False  # the write lock, which is held from a batch's start to its end
-        self._unlocked: asyncio.Future[None] | None = None  # exists only while a task waits for that lock
+        self._in_flight: Batch | None = None
+        self._is_changing_segment = False
+        self._progress: asyncio.Future[None] | None = None  # exists only while a task waits for the end of one of those two
         self._preparing: asyncio.Future[None] | None = None
         self._is_removing = False
         self._next_wanted = asyncio.Event()
@@ -141,7 +132,7 @@ class Journal:
             self._file = await self.disk.open(segment_path(self.directory, self._segments[-1].number))
         try:
             # a fresh segment records the owner anyway
-            await self._write_locked(() if self._file is None else self._owner, is_marker=True)
+            await self.persist(None, () if self._file is None else self._owner, sync=True)
         except OutOfSpaceError:
             if not self._segments or self._failure is not None:
                 raise
@@ -149,27 +140,56 @@ class Journal:
         if self.needs_next_segment:
             self._next_wanted.set()
 
-    def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> Awaitable[None]:
-        """Make the hard state (promised ballot and chosen slot; None if unchanged) and the log entries durable, in one write.
+    def append(self, hard_state: HardState | None, entries: Sequence[Entry], done: WriteCallback, *, sync: bool) -> bool:
+        """Start one write of the hard state (None if unchanged) and the log entries, and pass its outcome to `done` later.
 
-        Await the result before the next call. The write starts at once if it fits in the current segment. With sync=False, no
-        entries and an unchanged promise, nothing is written: the chosen slot is only a hint, and goes with the next write.
-
-        Raises StorageError after an earlier write has failed. Raises OutOfSpaceError if nothing was written, in which case the
-        call may be repeated.
+        Return False, and never call `done`, if the write cannot start at once: the journal is busy or has failed, or the segment
+        is full. With sync=False, no entries and an unchanged promise, nothing is written: the chosen slot is only a hint, and
+        goes with the next write.
         """
-        self._raise_if_failed()
-        assert not self._is_persisting, "one batch in flight at a time"
+        if self._in_flight is not None or self._is_changing_segment or self._failure is not None:
+            return False
         if hard_state is not None:
             self._update_hard_state(hard_state)
-        is_hint = not sync and not entries and self._hard_state.promised == self._promised_written
-        if is_hint or (not entries and not self._is_hard_state_pending):
-            return _DONE
-        self._is_persisting = True
-        if not self._is_locked and self._fits(journal_format.entries_bytes(entries)):
-            self._acquire_write_lock()
-            return _Deferred(self._finish, self._begin(self._items(entries, opens=False), entries))
-        return _Deferred(self._persist_locked, entries)
+        is_hint = not sync and self._hard_state.promised == self._promised_written
+        if not entries and (is_hint or not self._is_hard_state_pending):
+            asyncio.get_running_loop().call_soon(done, None)
+            return True
+        if self._is_sealed:
+            return False
+        segment = self._segments[-1]
+        items = []
+        if self._position == 0:
+            items.append(journal_format.opening_item(segment.size_bytes, self._opening_hard_state(), self._floor))
+            entries = (*self._owner, *entries)
+        elif self._is_hard_state_pending:
+            items.append(journal_format.hard_item(self._hard_state, self._floor))
+        last_slot = segment.last_slot
+        for entry in entries:
+            items.append(journal_format.entry_item(entry))
+            if entry.slot > last_slot:
+                last_slot = entry.slot
+        if not self._begin(items, _SEAL_RESERVE_BYTES, self._floor, done):
+            return False
+        segment.last_slot = last_slot
+        self._is_hard_state_pending = False
+        self._promised_written = self._hard_state.promised
+        return True
+
+    async def persist(self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool) -> None:
+        """Call `append` as soon as it accepts, in the next segment if necessary, and wait until the write is durable.
+
+        Raises StorageError if this write or an earlier one has failed. Raises OutOfSpaceError if nothing was written, in which
+        case the call may be repeated.
+        """
+        outcome = asyncio.get_running_loop().create_future()
+        while not self.append(hard_state, entries, outcome.set_result, sync=sync):
+            self._raise_if_failed()
+            if self._is_busy:
+                await self._until_progress()
+            else:
+                await self._change_segment(journal_format.entries_bytes((*self._owner, *entries)))
+        await self._until_durable(outcome)
 
     def _update_hard_state(self, hard_state: HardState) -> None:
         assert hard_state.promised >= self._hard_state.promised, (hard_state, self._hard_state)
@@ -179,76 +199,10 @@ class Journal:
             self._hard_state = hard_state
             self._is_hard_state_pending = True
 
-    async def _finish(self, written: _Deferred) -> None:
-        try:
-            await written()
-        finally:
-            self._release_write_lock()
-            self._is_persisting = False
-
-    async def _persist_locked(self, entries: Sequence[Entry]) -> None:
-        """Append `entries` to the write-ahead log durably, waiting for its write lock first.
-
-        This is the slow path of `persist`, for when another write is in progress or the current segment file is full.
-        """
-        try:
-            await self._write_locked(entries)
-        finally:
-            self._is_persisting = False
-
     async def _write_marker(self) -> None:
-        """Write a batch without log entries, once any write in progress has finished.
-
-        The batch holds only the promised ballot, the chosen slot and the number of the oldest segment that must exist.
-        """
-        await self._write_locked((), is_marker=True)
-
-    async def _write_locked(self, entries: Sequence[Entry], *, is_marker: bool = False) -> None:
-        while self._is_locked:
-            await self._until_released()
-        self._acquire_write_lock()
-        try:
-            self._is_hard_state_pending = self._is_hard_state_pending or is_marker
-            await self._write(entries)
-        finally:
-            self._release_write_lock()
-
-    async def _write(self, entries: Sequence[Entry]) -> None:
-        """Append `entries` to the write-ahead log in one synced write, starting the next segment file if this one is full.
-
-        The caller must hold the write lock.
-        """
-        self._raise_if_failed()
-        if not entries and not self._is_hard_state_pending:
-            return  # the batch that this one waited for has saved the hard state
-        if self._fits(journal_format.entries_bytes(entries)):
-            await self._begin(self._items(entries, opens=False), entries)
-            return
-        entries = (*self._owner, *entries)
-        segment, file = await self._next_segment(journal_format.entries_bytes(entries))
-        await self._seal(segment)
-        self._blank = None
-        self._segments.append(segment)
-        self._file = file
-        self._is_sealed = False
-        self._position = 0
-        self._next_wanted.set()
-        await self._begin(self._items(entries, opens=True), entries)
-
-    def _fits(self, size_bytes: int) -> bool:
-        """Return whether the current segment has space for `size_bytes` of entries, and for the record that ends the segment."""
-        if self._is_sealed:
-            return False
-        end = journal_format.next_sector(self._position + journal_format.HARD_BYTES + size_bytes)
-        return end + _SEAL_RESERVE_BYTES <= self._segments[-1].size_bytes
-
-    def _items(self, entries: Sequence[Entry], *, opens: bool) -> list[journal_format.Item]:
-        items = list(map(journal_format.entry_item, entries))
-        if opens:
-            items.insert(0, journal_format.opening_item(self._segments[-1].size_bytes, self._opening_hard_state(), self._floor))
-        if self._is_hard_state_pending:
-            items.insert(1 if opens else 0, journal_format.hard_item(self._hard_state, self._floor))
-        return items
+        """Write a batch that holds only the hard state and the floor. The journal must not be busy."""
+        self._is_hard_state_pending = True
+        await self.persist(None, (), sync=True)
 
     def _opening_hard_state(self) -> HardState:
         """Return the promised ballot and the last committed slot, to write at the start of a write-ahead log segment.
@@ -257,98 +211,81 @@ class Journal:
         """
         return self._hard_state
 
-    def _begin(self, items: Sequence[journal_format.Item], entries: Sequence[Entry]) -> _Deferred:
-        """Start writing the records `items` as one batch, and return an awaitable that completes when they are durable."""
-        assert self._file is not None and self._is_locked and self._failure is None
+    def _begin(self, items: Sequence[journal_format.Item], reserve_bytes: int, floor: int, done: WriteCallback) -> bool:
+        """Start writing the records `items` as one batch. Return False if that would not leave `reserve_bytes` of the segment."""
+        assert self._file is not None and self._in_flight is None and self._failure is None
         segment = self._segments[-1]
         chunks, size_bytes = journal_format.encode_batch(segment.number, self._position, self._batch, items)
-        assert self._position + size_bytes <= segment.size_bytes, (self._position, size_bytes, segment)
-        for entry in entries:
-            if entry.slot > segment.last_slot:
-                segment.last_slot = entry.slot
-        position = self._position
-        self._position = journal_format.next_sector(self._position + size_bytes)
-        chunks.append(_ZEROS[: self._position - position - size_bytes])  # whole sectors can bypass the page cache
+        padding_bytes = -size_bytes % JOURNAL_SECTOR_BYTES  # whole sectors can bypass the page cache
+        end = self._position + size_bytes + padding_bytes
+        if end + reserve_bytes > segment.size_bytes:
+            return False
+        chunks.append(bytes(padding_bytes))
+        started_s = self._clock() if self._clock is not None else 0.0
+        self._in_flight = Batch(self._file, self._position, chunks, floor, started_s, done)
+        self._position = end
         self._batch += 1
         self.bytes_written += size_bytes
-        if self._is_hard_state_pending:
-            self._is_hard_state_pending = False
-            self._promised_written = self._hard_state.promised
-        started = self._clock() if self._clock is not None else 0.0
-        return _Deferred(self._until_durable, self._write_sync(position, chunks), position, chunks, started, self._floor)
-
-    def _write_sync(self, position: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
-        assert self._file is not None
-        try:
-            return self._file.write_sync(position, chunks)
-        except LoggosError as error:
-            raise self._fail(error) from error
-
-    async def _until_durable(
-        self, write: Awaitable[None], position: int, chunks: Sequence[Buffer], started: float, floor: int
-    ) -> None:
-        is_durable = False
-        try:
-            while not await self._try_write(write):
-                write = self._write_sync(position, chunks)
-            is_durable = True
-        except OutOfSpaceError as error:
-            self._failure = str(error)
-            raise
-        except LoggosError as error:
-            raise self._fail(error) from error
-        finally:
-            self.waits_for_space = False
-            if not is_durable and self._failure is None:
-                self._failure = "a write was abandoned"
-        self._floor_durable = max(self._floor_durable, floor)
-        if self._clock is not None and self._observe_sync is not None:
-            self._observe_sync(self._clock() - started)
-
-    async def _try_write(self, write: Awaitable[None]) -> bool:
-        """Wait for a write to the write-ahead log, and return True once it is durable.
-
-        If the disk was full, sleep briefly and return False, so that the caller retries. While the log is being opened or closed,
-        OutOfSpaceError is raised instead.
-        """
-        try:
-            await self._await_durable(write)
-        except OutOfSpaceError:
-            if not self._may_wait:
-                raise
-            self.waits_for_space = True
-            await asyncio.sleep(DISK_FULL_RETRY_MS / 1000)
-            return False
+        self._submit(self._in_flight)
         return True
 
-    async def _await_durable(self, write: Awaitable[None]) -> None:
-        """Wait until a write is durable. It is a method of its own so that a test can override it to acknowledge too early."""
-        await write
+    def _submit(self, batch: Batch) -> None:
+        try:
+            batch.file.start_write_sync(batch.position, batch.chunks, self._on_written)
+        except LoggosError as error:
+            asyncio.get_running_loop().call_soon(self._on_written, error)
 
-    def _fail(self, error: LoggosError) -> StorageError:
-        self._failure = str(error)
-        return StorageError(f"{self.directory}: a write failed, the node must stop: {error}")
+    def _on_written(self, error: BaseException | None) -> None:
+        """Report the outcome of the batch in flight, or write it again later if the disk had no space to overwrite (point 5)."""
+        batch = self._in_flight
+        assert batch is not None
+        if error is None:
+            self._floor_durable = batch.floor
+            if self._clock is not None and self._observe_sync is not None:
+                self._observe_sync(self._clock() - batch.started_s)
+        elif isinstance(error, OutOfSpaceError) and self._may_wait and self._failure is None:
+            self.waits_for_space = True
+            asyncio.get_running_loop().call_later(DISK_FULL_RETRY_MS / 1000, self._submit, batch)
+            return
+        else:
+            self._failure = str(error)
+            if isinstance(error, StorageError):
+                error = StorageError(f"{self.directory}: a write failed, the node must stop: {error}")
+        self.waits_for_space = False
+        self._in_flight = None
+        batch.done(error)
+        if self._progress is not None:
+            self._wake_waiters()
 
     def _raise_if_failed(self) -> None:
         if self._failure is not None:
             raise StorageError(f"{self.directory}: write rejected after an earlier failure: {self._failure}")
 
-    # --- the write lock ---------------------------------------------------------------------------------------------------------
+    # --- waiting ---
 
-    def _acquire_write_lock(self) -> None:
-        assert not self._is_locked
-        self._is_locked = True
+    @property
+    def _is_busy(self) -> bool:
+        return self._in_flight is not None or self._is_changing_segment
 
-    def _release_write_lock(self) -> None:
-        assert self._is_locked
-        self._is_locked = False
-        if self._unlocked is not None:
-            self._unlocked.set_result(None)
-            self._unlocked = None
+    async def _until_progress(self) -> None:
+        """Wait for the end of a batch or a segment change. The next one may have begun by the time that the caller runs."""
+        self._progress = self._progress or asyncio.get_running_loop().create_future()
+        await asyncio.shield(self._progress)
 
-    async def _until_released(self) -> None:
-        self._unlocked = self._unlocked or asyncio.get_running_loop().create_future()
-        await asyncio.wait((self._unlocked,))
+    def _wake_waiters(self) -> None:
+        if self._progress is not None:
+            self._progress.set_result(None)
+            self._progress = None
+
+    async def _until_durable(self, outcome: asyncio.Future[BaseException | None]) -> None:
+        """Wait for the outcome of a write, and raise it if it is an error."""
+        try:
+            error = await asyncio.shield(outcome)
+        except asyncio.CancelledError:
+            self._failure = self._failure or "a write was abandoned"
+            raise
+        if error is not None:
+            raise error
 
     # --- segments ---
 
@@ -404,12 +341,28 @@ class Journal:
         """Sync the journal's directory, so that the creation and removal of segment files survive a crash."""
         await self.disk.sync_dir(self.directory)
 
+    async def _change_segment(self, size_bytes: int) -> None:
+        """Seal the current segment, and continue at the start of the next, which will have space for `size_bytes` of entries."""
+        self._is_changing_segment = True
+        try:
+            segment, file = await self._next_segment(size_bytes)
+            await self._seal(segment)
+        finally:
+            self._is_changing_segment = False
+            self._wake_waiters()
+        self._blank = None
+        self._segments.append(segment)
+        self._file = file
+        self._is_sealed = False
+        self._position = 0
+        self._next_wanted.set()
+
     async def _next_segment(self, size_bytes: int) -> tuple[Segment, File]:
         """Open the next segment, and enlarge it if a single batch needs more than a whole segment."""
         await self.prepare_next()
         segment = self._blank
         assert segment is not None and not segment.last_slot
-        first_bytes = journal_format.OPENING_BYTES + journal_format.HARD_BYTES + size_bytes
+        first_bytes = journal_format.OPENING_BYTES + size_bytes
         needed_bytes = journal_format.next_sector(first_bytes) + _SEAL_RESERVE_BYTES
         file = await self.disk.open(segment_path(self.directory, segment.number))
         if needed_bytes > segment.size_bytes:
@@ -437,7 +390,12 @@ class Journal:
         """End the current segment with a SEAL record that names the next segment, `successor`, whose file must already exist."""
         if self._is_sealed:
             return
-        await self._begin([journal_format.seal_item(successor.number, successor.size_bytes)], ())
+        self._raise_if_failed()
+        outcome = asyncio.get_running_loop().create_future()
+        seal = journal_format.seal_item(successor.number, successor.size_bytes)
+        has_begun = self._begin([seal], 0, self._floor_durable, outcome.set_result)
+        assert has_begun, "every other batch leaves space for the seal"
+        await self._until_durable(outcome)
         self._is_sealed = True
         assert self._file is not None
         await self._file.close()
@@ -446,7 +404,7 @@ class Journal:
     async def remove_before(self, slot: Slot) -> None:
         """Remove the oldest segments whose entries are all at or below `slot`, but never the current segment.
 
-        This may run concurrently with `persist`.
+        This may run concurrently with writes.
         """
         keep = 0
         while keep < len(self._segments) - 1 and self._segments[keep].last_slot <= slot:
@@ -467,25 +425,25 @@ class Journal:
         self._floor = max(self._floor, floor)
         self._is_hard_state_pending = True
         while self._floor_durable < floor:
-            if not self._is_locked:
+            if not self._is_busy:
                 await self._write_marker()
             else:
-                await self._until_released()
+                await self._until_progress()
 
     async def close(self) -> None:
-        """Close the journal.
+        """Close the journal. The caller must have stopped calling `append`.
 
         A final batch without entries keeps corruption of the last real batch from looking like a torn write.
         """
         self._may_wait = False
-        while self._is_locked:
-            await self._until_released()
+        while self._is_busy:
+            await self._until_progress()
         if self._failure is None:
             try:
                 await self._write_marker()
             except OutOfSpaceError:
                 pass  # close without a marker
-        self._failure = self._failure or "the journal was closed"  # set before another task can take the write lock
+        self._failure = self._failure or "the journal was closed"  # set before another task can start a batch
         file = self._file
         self._file = None
         if file is not None:

@@ -9,7 +9,7 @@ import msgspec
 
 from loggos.base.ids import Index, Slot
 from loggos.base.limits import BARRIER_TIMEOUT_MS
-from loggos.node.persister import PendingReady, Persister
+from loggos.node.persister import Persister
 from loggos.node.read_barriers import BarrierQueue
 from loggos.node.replica import DISK_ANSWER_TIMEOUT_MS, Replica
 from loggos.node.snapshots.creator import SnapshotCreator
@@ -56,10 +56,11 @@ class WallClockReplica(Replica):
 class KeepsOldestPromise(Persister):
     """Of the Readys that leave for the disk together the first says what was promised, not the last."""
 
-    def _take(self) -> list[PendingReady]:
-        readys = super()._take()
-        oldest = next((ready.hard_state for ready in readys if ready.hard_state is not None), None)
-        return [msgspec.structs.replace(ready, hard_state=ready.hard_state and oldest) for ready in readys]
+    def _start_next(self) -> None:
+        write = self._pending[0]
+        write.hard_state = next((ready.hard_state for ready in write.readys if ready.hard_state is not None), None)
+        write.readys = [msgspec.structs.replace(each, hard_state=each.hard_state and write.hard_state) for each in write.readys]
+        super()._start_next()
 
 
 class ForgetsPromises(Replica):

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import asyncio
 
-from loggos.base.errors import LoggosError
 from loggos.base.ids import Slot
 from loggos.storage import file_io
-from loggos.storage.journal import Journal
+from loggos.storage.journal import Batch, Journal
 from loggos.storage.journal_format import Header
 from loggos.storage.recovery import JournalRecovery
 from loggos.storage.snapshots import SnapshotStore, SnapshotWriter
@@ -17,18 +16,16 @@ from tests.sim.planted.bug import LOST, Bug, member
 class AcknowledgesEarly(Journal):
     """A batch counts as durable once it is handed to the disk."""
 
-    async def _await_durable(self, write: Awaitable[None]) -> None:
-        return
+    def _submit(self, batch: Batch) -> None:
+        asyncio.get_running_loop().call_soon(self._on_written, None)
+        batch.file.start_write_sync(batch.position, batch.chunks, lambda _: None)
 
 
 class IgnoresErrors(Journal):
     """A failed fdatasync counts as done (fsyncgate)."""
 
-    async def _await_durable(self, write: Awaitable[None]) -> None:
-        try:
-            await write
-        except LoggosError:
-            return
+    def _on_written(self, error: BaseException | None) -> None:
+        super()._on_written(None)
 
 
 class NamesNotSynced(Journal):

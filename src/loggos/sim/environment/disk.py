@@ -14,13 +14,13 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from loggos.base.errors import OutOfSpaceError, StorageError
-from loggos.base.interfaces import Buffer
+from loggos.base.interfaces import Buffer, WriteCallback
 from loggos.sim.environment.incarnation import ProcessIncarnation
 from loggos.sim.environment.inodes import SECTOR_BYTES, DirectoryNode, FileNode, all_files, total_bytes
 from loggos.sim.environment.loop import SimLoop
@@ -292,7 +292,7 @@ class SimFile:
         is_cached = offset + size_bytes <= len(self._node.data) and self._device.rng.chance(0.5)
         return bytes(self._node.data[offset : offset + size_bytes]) if is_cached else None
 
-    def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> Awaitable[None]:
+    def write_sync(self, offset: int, chunks: Sequence[Buffer]) -> asyncio.Future[None]:
         data = b"".join(chunks)
         kind = f"write_sync {len(data)} bytes at {offset} of {self.path}"
         return self._disk.submit(
@@ -303,6 +303,9 @@ class SimFile:
             write_without_sync=lambda: self._write_journal(offset, data),
             size_bytes=len(data),
         )
+
+    def start_write_sync(self, offset: int, chunks: Sequence[Buffer], done: WriteCallback) -> None:
+        self.write_sync(offset, chunks).add_done_callback(lambda write: done(write.exception()))
 
     async def write(self, offset: int, chunks: Sequence[Buffer]) -> None:
         data = b"".join(chunks)
