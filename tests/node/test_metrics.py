@@ -73,3 +73,17 @@ def test_a_histogram_keeps_what_it_saw(seconds: list[float]) -> None:
 
 def test_an_empty_histogram() -> None:
     assert Histogram().quantile(0.99) == 0.0
+
+
+def test_a_family_is_rebuilt_when_its_source_changes_in_place_and_not_otherwise() -> None:
+    calls = {"get": 1}
+    durations = {"get": Histogram()}
+    metrics = Metrics()
+    metrics.add([MetricSpec("histogram", "seconds", "", lambda source: source, ("op",))], lambda: durations)
+    metrics.add([MetricSpec("counter", "calls", "", lambda source: source, ("op",), "old_calls")], lambda: calls)
+    assert metrics.read()[-1] is metrics.read()[-1]
+    calls["get"] = 2
+    durations["get"].observe(0.0)
+    *_, histogram, counter, alias = metrics.read()
+    assert counter.values == alias.values == {"get": 2}
+    assert sum(histogram.counts) == 1

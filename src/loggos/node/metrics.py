@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from loggos.node.metric_specs import EVENT_COUNTERS, MetricSpec, Source
 
@@ -81,20 +82,26 @@ class MetricSet:
 
     def __init__(self) -> None:
         self._tables: list[tuple[Sequence[MetricSpec[Any]], Callable[[], Any]]] = []
+        self._last: dict[str, list[Metric]] = {}  # by name: the family as it was last read, also under its old name
 
     def add(self, specs: Sequence[MetricSpec[Source]], source: Callable[[], Source]) -> None:
         """Export the metrics declared in `specs`. At each scrape, `source()` returns the object that they are read from."""
         self._tables.append((specs, source))
 
-    def read(self) -> Iterator[Metric]:
-        """Yield the current values of all metrics."""
+    def read(self) -> list[Metric]:
+        """Return the current values of all metrics. A family is rebuilt only if it has changed, or holds a histogram."""
+        metrics: list[Metric] = []
         for specs, get_source in self._tables:
             source = get_source()
             for spec in specs:
-                metric = _metric(spec, spec.read(source))
-                yield metric
-                if spec.old_name:
-                    yield msgspec.structs.replace(metric, name=spec.old_name, help=f"The old name of {spec.name}.")
+                reading = spec.read(source)
+                family = self._last.get(spec.name)
+                if family is None or family[0].values != (reading if spec.labels else {"": reading}):
+                    family = self._last[spec.name] = [_metric(spec, reading)]
+                    if spec.old_name:
+                        family.append(replace(family[0], name=spec.old_name, help=f"The old name of {spec.name}."))
+                metrics += family
+        return metrics
 
 
 def _metric(spec: MetricSpec[Any], reading: Any) -> Metric:
