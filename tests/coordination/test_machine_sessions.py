@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
+from msgspec.structs import astuple
 
 from loggos.base.ids import SessionId
 from loggos.coordination.commands import ATTACH_HEADER, EXPIRE_HEADER, REQUESTS_HEADER, encode_requests
@@ -137,7 +138,7 @@ def test_one_expire_ends_several_sessions_each_at_its_own_index(driver: Driver) 
     first = driver.index + 1
     outcome = driver.expire(*items)
     assert outcome.codes == [0, 0] and outcome.ended == [clients[2].session, clients[0].session]
-    assert [event[:4] for event in outcome.events] == [(0, 2, b"/e2", first), (1, 2, b"/e0", first + 1)]
+    assert [astuple(event)[:4] for event in outcome.events] == [(0, 2, b"/e2", first), (1, 2, b"/e0", first + 1)]
     assert sorted(driver.machine.sessions) == sorted([clients[1].session, clients[3].session])
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from loggos.base import ids
 from loggos.base.errors import OverloadedError
 from loggos.coordination.commands import DELETED
 from loggos.coordination.service import ServiceOptions
@@ -122,6 +123,20 @@ async def test_nothing_expires_while_renewals_are_rejected():
     cluster.advance(3)
     refusal = ""
     cluster.advance(0.9)
+    assert service.ttl_reaper.expiries_proposed == 0
+    cluster.advance(0.5)
+    assert service.ttl_reaper.expiries_proposed == 1
+
+
+@in_loop
+async def test_a_leader_that_is_elected_again_gives_clients_time_to_renew():
+    cluster = FakeCluster().start()
+    [service] = cluster.services.values()
+    Driver(service.machine, wall_ms=cluster.clock.wall_ms()).client().run(create_ttl(b"/t", 2_000), close())
+    cluster.advance(1.5)
+    cluster.lead(ids.NO_NODE)
+    cluster.lead(service.node)
+    cluster.advance(1.9)
     assert service.ttl_reaper.expiries_proposed == 0
     cluster.advance(0.5)
     assert service.ttl_reaper.expiries_proposed == 1

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from loggos.base.ids import SessionId
 from loggos.coordination.acl import Identities
-from loggos.coordination.commands import Attached, Outcome
+from loggos.coordination.commands import Attached
 
 
 class Flushable(Protocol):
@@ -33,8 +33,8 @@ class ClientConnection(Flushable, Protocol):
     def queue_single_reply(self, reply: bytes) -> None:
         """Queue the reply to a write that was not batched with others, and answer the reads that waited for that write."""
 
-    def batch_applied(self, outcome: Outcome) -> None:
-        """Answer the reads that waited for a batch of this client's writes. Called once the writes' replies are queued."""
+    def batch_applied(self, count: int) -> None:
+        """Answer the reads that waited for a batch of `count` writes of this client. Called once their replies are queued."""
 
     def attached(self, result: Attached) -> None:
         """Receive the result of the client's connect request, once the log has opened or resumed its session, or refused to."""

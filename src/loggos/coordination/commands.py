@@ -24,6 +24,8 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+import msgspec
+
 from loggos.base.errors import FrameError
 from loggos.base.events import LockBound
 from loggos.base.ids import Index, NodeId, SessionId
@@ -58,13 +60,13 @@ DELETED: Final = 2
 CHANGED: Final = 3
 
 
-class TreeEvent(NamedTuple):
+class TreeEvent(msgspec.Struct, frozen=True, gc=False):
     """A record that one znode was created, deleted or changed, from which the watch notifications are derived."""
 
     position: int  # the operation of the command that caused it, whose reply must follow the event
     kind: int
     path: bytes
-    index: Index  # type: ignore[assignment]  # the zxid of the change (hides tuple.index, which is never needed here)
+    index: int  # the zxid of the change
     acl: AclList = OPEN_ACL  # the znode's ACL; a watcher without READ permission is not notified
     parent_acl: AclList = OPEN_ACL  # for CREATED and DELETED: the parent's ACL, for its child watches
     czxid: int = 0  # for DELETED: the czxid of the deleted znode

@@ -33,31 +33,26 @@ class ContainerReaper:
         self._machine = machine
         self._check_ms = check_ms
         self._seen: dict[bytes, int] = {}  # path -> pzxid of the containers that were empty in the last scan
-        self._due: deque[ReapItem] = deque()
+        self.due: deque[ReapItem] = deque()  # empty containers whose deletion has yet to be proposed
         self._next_scan_ms: int | None = None  # None while this node is not the leader
         self.reaps_proposed = 0
 
     def tick(self, monotonic_ms: int, leading: bool) -> None:
         """If this node is the leader, scan for empty container znodes every `check_ms`, and propose to delete them.
 
-        Call this every HEARTBEAT_MS with the time of the monotonic clock.
+        Call this with the monotonic time: every HEARTBEAT_MS on the leader, and once when the leadership ends.
         """
         if not leading:
             if self._next_scan_ms is not None:
                 self._seen = {}
-                self._due = deque()
+                self.due = deque()
                 self._next_scan_ms = None
             return
         if self._next_scan_ms is None or monotonic_ms >= self._next_scan_ms:
             self._next_scan_ms = monotonic_ms + self._check_ms
             self.scan()
-        if self._due:
+        if self.due:
             self.reap()
-
-    @property
-    def has_due(self) -> bool:
-        """Whether a scan has found empty container znodes whose deletion has yet to be proposed."""
-        return bool(self._due)
 
     def scan(self) -> None:
         """Queue for deletion the container znodes that were empty in the previous scan and have had no child since."""
@@ -65,16 +60,16 @@ class ContainerReaper:
         empty = [
             ReapItem(path, tree.nodes[path].pzxid) for path in islice(tree.empty_containers, CONTAINERS_REAPED_PER_CHECK_MAX)
         ]
-        self._due = deque(item for item in empty if self._seen.get(item.path) == item.pzxid)
+        self.due = deque(item for item in empty if self._seen.get(item.path) == item.pzxid)
         self._seen = dict(empty)
 
     def reap(self) -> None:
         """Propose one log command that deletes queued empty containers. If the log is overloaded, they stay queued."""
-        items = list(islice(self._due, CONTAINERS_REAPED_PER_TICK_MAX))
+        items = list(islice(self.due, CONTAINERS_REAPED_PER_TICK_MAX))
         try:
             self._log.propose(MACHINE_ID, encode_reap(items))
         except OverloadedError:
             return
         self.reaps_proposed += len(items)
         for _ in items:
-            self._due.popleft()
+            self.due.popleft()

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.base.ids import Index
 from loggos.coordination.acl import permits
 from loggos.coordination.commands import CREATED, TreeEvent
 from loggos.coordination.lock_names import Contender, is_semaphore_gate, parse_contender
@@ -75,12 +74,12 @@ class LockLosses:
         tree = self.tree
         acl = tree.nodes[holder.path].acl
         data = placeholder_text(loss.delay_ms).encode()
-        node = tree.create(holder.placeholder, holder.lock, data, acl, context.index, context.wall_ms, PLACEHOLDER_OWNER)
+        node = tree.create(holder.placeholder, holder.lock, data, acl, context.index, context.stamps.wall_ms, PLACEHOLDER_OWNER)
         node.czxid = 0
         tree.locks.placeholders[holder.placeholder] = loss
         tree.locks.placeholders_added += 1
         parent_acl = tree.nodes[holder.lock].acl
-        context.events.append(TreeEvent(context.position, CREATED, holder.placeholder, Index(context.index), acl, parent_acl))
+        context.events.append(TreeEvent(context.position, CREATED, holder.placeholder, context.index, acl, parent_acl))
 
     def forget_placeholder(self, path: bytes) -> None:
         """Drop the entry of a placeholder whose znode is being deleted."""
@@ -103,4 +102,4 @@ class LockLosses:
         node = self.tree.nodes[holder.path]
         public_data = node.data if node.data and permits(node.acl, PERM_READ, ()) else b""
         identifier = public_data[:IDENTIFIER_BYTES_MAX].decode(errors="replace")
-        return LockLoss(reason, node.czxid, identifier, node.owner, holder.is_shared, context.wall_ms)
+        return LockLoss(reason, node.czxid, identifier, node.owner, holder.is_shared, context.stamps.wall_ms)

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from loggos.base.errors import ClientError
-from loggos.base.ids import Index, SessionId, Stamps
+from loggos.base.ids import SessionId, Stamps
 from loggos.base.limits import (
     AUTH_IDS_PER_CONNECTION_MAX,
     CHILDREN_BYTES_MAX,
@@ -37,7 +39,6 @@ USERS_LEVEL: Final = 5  # from this feature level on, a session can have an owne
 LISTING_BYTES_MAX: Final = CHILDREN_BYTES_MAX - _LISTING_OVERHEAD_BYTES
 LISTING_BYTES_MAX_BEFORE_LEVEL_4: Final = CHILDREN_BYTES_MAX_BEFORE_LEVEL_4 - _LISTING_OVERHEAD_BYTES
 _LISTING_BYTES_SAFE: Final = LISTING_BYTES_MAX_BEFORE_LEVEL_4 - _LISTING_OVERHEAD_BYTES  # at every feature level
-_new_tuple: Final = tuple.__new__  # saves the Python-level call of a NamedTuple's constructor
 _FLAGS_KNOWN: Final = (0, 1, 2, 3, codec.FLAG_CONTAINER)
 
 
@@ -50,26 +51,20 @@ class OperationRejection(ClientError):
         self.limit = limit
 
 
-class ApplyContext:
+class ApplyContext(msgspec.Struct, gc=False):
     """What the write operations in one log command share while it is applied: the session, timestamps and results so far."""
 
-    __slots__ = (
-        "answer", "closed", "ended", "events", "index", "limit", "marks", "position", "replies", "session", "stamps", "wall_ms",
-    )  # fmt: skip
-
-    def __init__(self, session: Session, stamps: Stamps, answer: bool) -> None:
-        self.session = session
-        self.stamps = stamps
-        self.wall_ms = stamps.wall_ms
-        self.answer = answer
-        self.index = 0  # the index of the current operation
-        self.position = 0  # its position among the command's applied operations
-        self.closed = False
-        self.events: list[TreeEvent] = []
-        self.marks: list[int] = []  # per operation: its error code, or a number derived from its result
-        self.replies: list[bytes] = []
-        self.ended: list[SessionId] = []
-        self.limit = ""  # from the last rejection that named a limit
+    session: Session
+    stamps: Stamps
+    answer: bool
+    index: int = 0  # the index of the current operation
+    position: int = 0  # its position among the command's applied operations
+    closed: bool = False
+    events: list[TreeEvent] = []
+    marks: list[int] = []  # per operation: its error code, or a number derived from its result
+    replies: list[bytes] = []
+    ended: list[SessionId] = []
+    limit: str = ""  # from the last rejection that named a limit
 
 
 class TreeOperations:
@@ -125,14 +120,14 @@ class TreeOperations:
         if is_metered := self._quota_root.children:
             self.require_quota(context, path, 1, len(data or b""))
         # All checks have passed. Nothing below can fail.
-        node = tree.create(path, parent_path, data, acl, context.index, context.wall_ms, owner)
+        node = tree.create(path, parent_path, data, acl, context.index, context.stamps.wall_ms, owner)
         if is_metered:
             tree.meter(path, 1, len(data or b""))
         if owner > 0:
             session.ephemerals[path] = None
             if tree.undo is not None:
                 tree.undo.append((self._undo_add_ephemeral, (session, path)))
-        context.events.append(_new_tuple(TreeEvent, (context.position, CREATED, path, context.index, acl, parent.acl, 0)))
+        context.events.append(TreeEvent(context.position, CREATED, path, context.index, acl, parent.acl))
         return path, node
 
     def create_plain(self, path: bytes, data: bytes, index: int, wall_ms: int) -> Znode | None:
@@ -198,9 +193,7 @@ class TreeOperations:
                 tree.track_ttl(path, exists=False)
         if self._quota_root.children:
             tree.meter(path, -1, -len(node.data or b""))
-        context.events.append(
-            _new_tuple(TreeEvent, (context.position, DELETED, path, context.index, node.acl, parent_acl, node.czxid))
-        )
+        context.events.append(TreeEvent(context.position, DELETED, path, context.index, node.acl, parent_acl, node.czxid))
 
     def reap(self, context: ApplyContext, path: bytes) -> None:
         """Delete a container, a TTL znode or a placeholder. The caller must have verified that it may be deleted."""
@@ -215,10 +208,10 @@ class TreeOperations:
             added_bytes = len(data or b"") - len(node.data or b"")
             self.require_quota(context, path, 0, added_bytes)
         self.require_version(node.version, version)
-        self.tree.set_data(path, node, data, context.index, context.wall_ms)
+        self.tree.set_data(path, node, data, context.index, context.stamps.wall_ms)
         if is_metered:
             self.tree.meter(path, 0, added_bytes)
-        context.events.append(TreeEvent(context.position, CHANGED, path, Index(context.index), node.acl))
+        context.events.append(TreeEvent(context.position, CHANGED, path, context.index, node.acl))
         return node
 
     def set_acl(self, context: ApplyContext, path: bytes, acl: AclList, version: int) -> Znode:

@@ -180,7 +180,7 @@ class CoordinationService:
         self._flush_scheduled = False
         # The clients whose writes the log has not accepted yet. A plain dict is slow to find its first key after deletions.
         self._stalled: OrderedDict[ClientConnection, None] = OrderedDict()
-        self._dirty: dict[Flushable, None] = {}
+        self.unflushed: dict[Flushable, None] = {}  # their output is sent after the current batch of log commands
         self._leaderless_since_s: float | None = clock.monotonic()
         self.write_refusal = ""  # why writes that need space are rejected; "" while they are accepted
         self.accepted_writes = BATCHED_WRITES  # the batched write opcodes that are currently accepted
@@ -226,30 +226,43 @@ class CoordinationService:
     def _is_idle(self) -> bool:
         """Return whether there is a leader and no session, so that the periodic work may be done less often."""
         has_sessions = self.machine.sessions or self.clients or self._attaching
-        has_work = self.container_reaper.has_due or self.ttl_reaper.unscanned or self.machine.tree.quotas.changed
+        has_work = self.container_reaper.due or self.ttl_reaper.unscanned or self.machine.tree.quotas.changed
         return not has_sessions and self._leaderless_since_s is None and not has_work
 
     def tick(self) -> None:
         """Do the periodic work.
 
         It relays heartbeats, expires sessions and TTL znodes, deletes empty containers, examines quotas, retries writes that the
-        log did not accept, and enforces the memory budget and the connection deadlines.
+        log did not accept, and enforces the memory budget and the connection deadlines. A duty without input is skipped.
         """
         now_s = self.clock.monotonic()
+        tree = self.machine.tree
         self.write_refusal = self.options.refuses_writes()
         self.accepted_writes = LOW_SPACE_WRITES if self.write_refusal else BATCHED_WRITES
         self.session_tracker.tick(int(now_s * 1000))
-        self.container_reaper.tick(int(now_s * 1000), self.session_tracker.leading)
-        self.ttl_reaper.tick(int(now_s * 1000), self.clock.wall_ms(), self.session_tracker.leading and not self.write_refusal)
-        self.quota_monitor.tick()
-        self.lock_delay_timer.tick(self.clock.monotonic(), self.session_tracker.leading)
-        self._retry_stalled()
+        if self.session_tracker.leading:
+            self._tick_reapers(now_s)
+        if tree.quotas.changed:
+            self.quota_monitor.tick()
+        if tree.locks.placeholders:
+            self.lock_delay_timer.tick(self.clock.monotonic(), self.session_tracker.leading)
+        if self._stalled:
+            self._retry_stalled()
         self.budget.sweep(now_s)
         for hook in self.tick_hooks:
             hook(now_s)
-        if not self.is_serving() and (self.clients or self._attaching):
+        if self._leaderless_since_s is not None:
+            self._turn_clients_away()
+
+    def _tick_reapers(self, now_s: float) -> None:
+        leading = self.session_tracker.leading
+        self.container_reaper.tick(int(now_s * 1000), leading)
+        self.ttl_reaper.tick(int(now_s * 1000), self.clock.wall_ms(), leading and not self.write_refusal)
+
+    def _turn_clients_away(self) -> None:
+        if not self.is_serving():
             self.close_all("this node has no leader and cannot serve sessions")
-        elif self._attaching and not self.accepts_sessions():
+        elif not self.accepts_sessions():
             for client in list(self._attaching.values()):
                 client.close("this node has no leader; the client should try another node")
 
@@ -308,7 +321,7 @@ class CoordinationService:
         if self.clients.get(client.session) is client:
             del self.clients[client.session]
         self._stalled.pop(client, None)
-        self._dirty.pop(client, None)
+        self.unflushed.pop(client, None)
         self.watches.remove_watcher(client)
 
     def schedule_flush_writes(self, client: ClientConnection) -> None:
@@ -354,10 +367,6 @@ class CoordinationService:
         """
         self.log.read_barrier(done)
 
-    def schedule_flush(self, client: Flushable) -> None:
-        """Arrange for the client's queued output to be sent once the current batch of log commands has been applied."""
-        self._dirty[client] = None
-
     # --- log listener -----------------------------------------------------------------------------------------------------------
 
     def wants_reply(self, command: bytes) -> bool:
@@ -396,7 +405,7 @@ class CoordinationService:
         client = self.clients.get(outcome.session) if outcome.session else None
         if client is not None and client.generation == outcome.generation:
             self._send_replies(client, outcome)
-        elif outcome.events and self.watches:
+        elif outcome.events and self.watches.total:
             self._fire(outcome, None)
         for session in outcome.ended:
             self._session_ended(session, command[0] == EXPIRE)
@@ -412,9 +421,9 @@ class CoordinationService:
             return
         if outcome.limit:
             logger.warning("limit reached", {"session": f"{client.session:#x}", "why": outcome.limit})
-        position = self._fire(outcome, client) if outcome.events and self.watches else 0
+        position = self._fire(outcome, client) if outcome.events and self.watches.total else 0
         client.queue_replies(outcome.replies, position, len(outcome.replies))
-        client.batch_applied(outcome)
+        client.batch_applied(len(outcome.codes))
 
     def _fire(self, outcome: Outcome, client: ClientConnection | None) -> int:
         """Send the watch events that an applied log command triggers.
@@ -488,8 +497,8 @@ class CoordinationService:
     def batch_done(self, index: Index) -> None:
         """After a batch of log commands was applied, send queued output, and retry writes that the log had not accepted."""
         self.index = index
-        dirty, self._dirty = self._dirty, {}
-        for client in dirty:
+        clients, self.unflushed = self.unflushed, {}
+        for client in clients:
             client.flush()
         if self._stalled:
             self._retry_stalled()
@@ -518,6 +527,8 @@ class CoordinationService:
         elif self._leaderless_since_s is None:
             self._leaderless_since_s = self.clock.monotonic()
         self.session_tracker.leader_changed(is_self)
+        if not is_self:
+            self._tick_reapers(self.clock.monotonic())  # they forget what they saw while this node led
         if leader != NO_NODE:
             self._propose_held()
             self._retry_stalled()

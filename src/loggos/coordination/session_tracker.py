@@ -116,11 +116,13 @@ class SessionTracker:
         client.heartbeat_pending = True
         self._pending_heartbeats.append(client)
 
-    def renew(self, session: SessionId) -> None:
-        """Restart the session's timeout, if the session still exists."""
-        state = self._machine.sessions.get(session)
-        if state is not None:
-            self.leases.grant(session, state.timeout_ms, self.now_ms())
+    def renew(self, *sessions: SessionId) -> None:
+        """Restart the timeouts of those of the sessions that still exist."""
+        now_ms = self._clock.now_ms()
+        for session in sessions:
+            state = self._machine.sessions.get(session)
+            if state is not None:
+                self.leases.grant(session, state.timeout_ms, now_ms)
 
     def session_ended(self, session: SessionId) -> None:
         """Stop tracking the timeout of a session that was closed or has expired."""
@@ -147,13 +149,15 @@ class SessionTracker:
         Call it every HEARTBEAT_MS with the time of the monotonic clock.
         """
         self._clock.tick(monotonic_ms)
-        self._record_progress()
-        self.relay_heartbeats()
-        if self.may_expire():
-            self.expire()
+        if self._pending_heartbeats:
+            self.relay_heartbeats()
+        if self._machine.sessions:
+            now_ms = self._clock.now_ms()
+            self._record_progress(now_ms)
+            if self.may_expire():
+                self.expire(now_ms)
 
-    def _record_progress(self) -> None:
-        now_ms = self.now_ms()
+    def _record_progress(self, now_ms: int) -> None:
         self._timeline.record(self._log.index, now_ms)
         if self._timeline.is_full():
             longest_ms = max((state.timeout_ms for state in self._machine.sessions.values()), default=0)
@@ -165,15 +169,14 @@ class SessionTracker:
         The ids are kept for later while no leader is known.
         """
         leader = self._log.leader
-        if not self._pending_heartbeats or (leader == NO_NODE and not self.leading):
+        if leader == NO_NODE and not self.leading:
             return
         clients, self._pending_heartbeats = self._pending_heartbeats, []
         sessions = [client.session for client in clients]
         for client in clients:
             client.heartbeat_pending = False
         if self.leading:
-            for session in sessions:
-                self.renew(session)
+            self.renew(*sessions)
             return
         for first in range(0, len(sessions), SESSIONS_PER_HEARTBEAT_MAX):
             batch = sessions[first : first + SESSIONS_PER_HEARTBEAT_MAX]
@@ -183,16 +186,14 @@ class SessionTracker:
         """Renew the sessions whose heartbeats another node has relayed. Ignored unless this node is the leader."""
         if not self.leading or len(message) % 8:
             return
-        for session in struct.unpack(f">{len(message) // 8}q", message):
-            self.renew(SessionId(session))
+        self.renew(*struct.unpack(f">{len(message) // 8}q", message))
 
     def may_expire(self) -> bool:
         """Return whether this node may expire sessions. Only the leader receives all heartbeats."""
         return self.leading
 
-    def expire(self) -> None:
+    def expire(self, now_ms: int) -> None:
         """Propose the expiry of the sessions that have timed out. Each is checked again later, in case the proposal is lost."""
-        now_ms = self.now_ms()
         items = []
         for session in self.leases.pop_expired(now_ms, SESSIONS_EXPIRED_PER_TICK_MAX):
             state = self._machine.sessions.get(session)

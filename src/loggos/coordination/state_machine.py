@@ -48,7 +48,6 @@ _REQUESTS: Final = commands.REQUESTS_HEADER.unpack_from
 _REQUESTS_BYTES: Final = commands.REQUESTS_HEADER.size
 _HEAD_BYTES: Final = codec.REQUEST_HEAD.size
 _INT32: Final = codec.INT32.unpack_from
-_new_tuple: Final = tuple.__new__  # saves the Python-level call of a NamedTuple's constructor
 _SYSTEM_SESSION: Final = Session(NO_SESSION, b"", 0)  # the session of deletions that the cluster makes itself
 
 # The start of a command with one setData or create: the command's header, the frame's header, and the length of the path.
@@ -267,7 +266,7 @@ class CoordinationStateMachine:
         mark, session, xid, path, node = result
         outcome = Outcome([OK], session.id, session.generation, session.sequence)
         outcome.marks = [mark]
-        outcome.events = [_new_tuple(TreeEvent, (0, CHANGED, path, first_index, OPEN_ACL, OPEN_ACL, 0))]
+        outcome.events = [TreeEvent(0, CHANGED, path, first_index)]
         if answer:
             outcome.replies = [encode_stat_reply(xid, first_index, node)]
         return outcome

@@ -34,7 +34,6 @@ from loggos.protocols.znode_ttl import TTL_FLAGS
 _HEAD: Final = codec.REQUEST_HEAD.unpack_from
 _HEAD_BYTES: Final = codec.REQUEST_HEAD.size
 _INT32: Final = codec.INT32.unpack_from
-_new_tuple: Final = tuple.__new__  # saves the Python-level call of a NamedTuple's constructor
 _ANSWERED_AS_CREATE2: Final = frozenset((codec.OP_CREATE_CONTAINER, codec.OP_CREATE_TTL))
 _REPLY_STAT_LENGTH: Final = REPLY_STAT.size - 4
 
@@ -62,7 +61,6 @@ class WriteExecutor:
         """Apply all later requests to the tree and sessions of `operations`."""
         self.operations = operations
         self.tree = operations.tree
-        self.acls = operations.acls
 
     def apply_frames(self, context: ApplyContext, command: bytes, at: int, index: int, count: int) -> list[int]:
         """Apply the `count` write requests that start at offset `at` of `command`, and return their ZooKeeper error codes.
@@ -114,9 +112,9 @@ class WriteExecutor:
                 context.marks[-1] = tree.nodes[path].version
             return code
         index = context.index
-        tree.set_data(path, node, command[path_end + 4 : data_end], index, context.wall_ms)
+        tree.set_data(path, node, command[path_end + 4 : data_end], index, context.stamps.wall_ms)
         context.marks.append(node.version)
-        context.events.append(_new_tuple(TreeEvent, (context.position, CHANGED, path, index, node.acl, OPEN_ACL, 0)))
+        context.events.append(TreeEvent(context.position, CHANGED, path, index, node.acl))
         if context.answer:
             context.replies.append(encode_stat_reply(xid, index, node))
         return OK
@@ -150,21 +148,21 @@ class WriteExecutor:
     # --- single operations: each changes the state and returns the body of its reply --------------------------------------------
 
     def _do_create(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, _ = self.operations.create(context, path, data, self.acls.intern(acl), flags)
+        created, _ = self.operations.create(context, path, data, acl, flags)
         return codec.encode_buffer(created)
 
     def _do_create2(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, node = self.operations.create(context, path, data, self.acls.intern(acl), flags)
+        created, node = self.operations.create(context, path, data, acl, flags)
         return codec.encode_buffer(created) + encode_stat(node)
 
     def _do_create_container(self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int) -> bytes:
-        created, node = self.operations.create(context, path, data, self.acls.intern(acl), flags, CONTAINER)
+        created, node = self.operations.create(context, path, data, acl, flags, CONTAINER)
         return codec.encode_buffer(created) + encode_stat(node)
 
     def _do_create_ttl(
         self, context: ApplyContext, path: bytes, data: bytes | None, acl: AclList, flags: int, ttl_ms: int
     ) -> bytes:
-        created, node = self.operations.create_with_ttl(context, path, data, self.acls.intern(acl), flags, ttl_ms)
+        created, node = self.operations.create_with_ttl(context, path, data, acl, flags, ttl_ms)
         return codec.encode_buffer(created) + encode_stat(node)
 
     def _do_delete(self, context: ApplyContext, path: bytes, version: int) -> bytes:
@@ -175,7 +173,7 @@ class WriteExecutor:
         return encode_stat(self.operations.set_data(context, path, data, version))
 
     def _do_set_acl(self, context: ApplyContext, path: bytes, acl: AclList, version: int) -> bytes:
-        return encode_stat(self.operations.set_acl(context, path, self.acls.intern(acl), version))
+        return encode_stat(self.operations.set_acl(context, path, acl, version))
 
     def _do_check(self, context: ApplyContext, path: bytes, version: int) -> bytes:
         return encode_stat(self.operations.check(context, path, version))

@@ -188,7 +188,7 @@ class ChangesUnderSnapshot(CoordinationStateMachine):
 class EventsFirst(ZooKeeperConnection):
     def queue_event(self, frame: bytes) -> None:
         self.output.frames.insert(0, frame)
-        self.mark_dirty()
+        self.service.unflushed[self] = None
 
 
 class EventBeforeRegistration(ZooKeeperServer):

@@ -208,10 +208,9 @@ class Reader:
 
     def nullable(self) -> bytes | None:
         """Read a jute buffer, returning None for null. This is for a znode's data, where null differs from empty."""
-        if self._end - self.at >= 4 and INT32.unpack_from(self._data, self.at)[0] == -1:
-            self.at += 4
-            return None
-        return self.buffer()
+        at = self.at
+        data = self.buffer()
+        return data if data or INT32.unpack_from(self._data, at)[0] == 0 else None
 
     def buffer(self) -> bytes:
         """Read a buffer or a ustring, returning empty bytes for null."""

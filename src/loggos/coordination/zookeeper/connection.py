@@ -30,7 +30,7 @@ from loggos.base.limits import (
     REQUESTS_PER_COMMAND_MAX,
 )
 from loggos.coordination.acl import Identities
-from loggos.coordination.commands import Attached, Outcome, encode_single_request
+from loggos.coordination.commands import Attached, encode_single_request
 from loggos.coordination.zookeeper import codec, reads, requests
 from loggos.coordination.zookeeper.close_events import BAD_FRAME, DISCONNECTED, NO_EVENT, REFUSED, log_close
 from loggos.coordination.zookeeper.codec import BATCHED_WRITES, INT32, REQUEST_HEAD, WRITE_OPS
@@ -47,7 +47,7 @@ class ZooKeeperConnection(asyncio.Protocol):
     """The asyncio protocol that serves one ZooKeeper client: it parses requests, answers reads and proposes writes to the log."""
 
     __slots__ = (
-        "_dirty", "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
+        "_has_writes", "_pending_bytes", "_reply_overrides", "_waiting", "address", "last_answered", "batcher",
         "close_reason", "counters", "established_ms", "generation", "handshake", "heartbeat_pending", "input", "output", "port",
         "sequence", "server", "service", "session", "state", "stats", "syncs", "timeout_ms", "final_identities",
     )  # fmt: skip
@@ -71,7 +71,6 @@ class ZooKeeperConnection(asyncio.Protocol):
         self.batcher = WriteBatcher()
         self.stats = ConnectionStats(self.service.clock, self.counters)
         self.handshake: Handshake | None = Handshake(self)
-        self._dirty = False  # the service will call `flush`
         self._has_writes = False  # the service will call `flush_writes`
         self._pending_bytes = 0  # the size of all unanswered requests
         self.sequence = 0  # the sequence number of the last write taken from the input
@@ -458,9 +457,7 @@ class ZooKeeperConnection(asyncio.Protocol):
         else:
             self.output.frames.extend(replies[from_position:to_position])
         self.last_answered += to_position - from_position
-        if not self._dirty:
-            self._dirty = True
-            self.service.schedule_flush(self)
+        self.service.unflushed[self] = None
 
     def _queue_overridden_replies(self, replies: list[bytes], from_position: int, to_position: int) -> None:
         for position in range(from_position, to_position):
@@ -474,15 +471,10 @@ class ZooKeeperConnection(asyncio.Protocol):
         else:
             self.output.frames.append(reply)
         self.last_answered += 1
-        if not self._dirty:
-            self._dirty = True
-            self.service.schedule_flush(self)
-        self._batch_applied(1)
+        self.service.unflushed[self] = None
+        self.batch_applied(1)
 
-    def batch_applied(self, outcome: Outcome) -> None:
-        self._batch_applied(len(outcome.codes))
-
-    def _batch_applied(self, count: int) -> None:
+    def batch_applied(self, count: int) -> None:
         last, size, when_s = self.batcher.in_flight.popleft()
         assert last == self.last_answered, (last, self.last_answered)
         self._pending_bytes -= size
@@ -532,17 +524,10 @@ class ZooKeeperConnection(asyncio.Protocol):
     def queue(self, frame: bytes) -> None:
         """Queue an encoded reply or watch event for the client. It is sent at the latest after the next batch of log commands."""
         self.output.add(frame)
-        self.mark_dirty()
-
-    def mark_dirty(self) -> None:
-        """Arrange for this connection's queued output to be sent once the current batch of log commands has been applied."""
-        if not self._dirty:
-            self._dirty = True
-            self.service.schedule_flush(self)
+        self.service.unflushed[self] = None
 
     def flush(self) -> None:
         """Send the replies and watch events that are queued for this client, with one write to the socket."""
-        self._dirty = False
         output = self.output
         if output.frames and self.state != CLOSED:
             was_unread = output.has_backlog

@@ -185,6 +185,8 @@ class ZooKeeperServer:
 
     def sweep(self, now_s: float) -> None:
         """Close the connections whose deadline has passed, and the read-only connections if a leader is known."""
+        if not (self._handshaking or self._read_only or self._lingering or self._partial_frames):
+            return
         for connection in self._due(self._handshaking, now_s):
             connection.close("the handshake timed out", abort=True, event=REFUSED)
         if self._read_only and self.service.accepts_sessions():
