@@ -86,7 +86,7 @@ class Node(RunningNode):
             limits,
             self.members,
             self.member.client_addresses,
-            self.member.mesh.is_process_down,
+            self.member.mesh.down_nodes,
             self.access,
             lambda: self.crash_loops.get(DATA_PROCESS, ""),
         )

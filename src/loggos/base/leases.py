@@ -10,6 +10,7 @@ This module does no I/O and does not know what the holders are.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Generic, Protocol, TypeVar
 
@@ -124,6 +125,10 @@ class Leases(Generic[Holder]):
                 found.append(holder)
                 self.drop(holder)
         return found
+
+    def next_expiry_ms(self) -> float:
+        """Return the time at which the first lease expires, or infinity if there is none."""
+        return min(self._buckets, default=math.inf) * self._bucket_ms
 
     def deadline_ms(self, holder: Holder) -> int | None:
         """Return the time at which the holder's lease expires, for display, or None if it has no lease."""

@@ -494,9 +494,9 @@ class PeerMesh:
         """Return whether the connections to and from the peer are both open."""
         return node in self.receiving and self.links[node].transport is not None
 
-    def is_process_down(self, node: NodeId) -> bool:
-        """Return whether the peer's host is up but refuses connections, which means that its process is not running."""
-        return node in self.links and self.links[node].is_refused
+    def down_nodes(self) -> list[NodeId]:
+        """Return the peers whose host is up but refuses connections, which means that their process is not running."""
+        return [node for node, link in self.links.items() if link.is_refused]
 
     def is_foreign(self, hello: Hello) -> bool:
         """Return whether a peer's handshake message has another cluster id than this node. False if either id is unknown."""

@@ -25,6 +25,7 @@ from loggos.node.registrations.state_machine import (
     Address,
     FenceReason,
     MembersStateMachine,
+    Register,
     Registration,
     RegistrationState,
 )
@@ -164,6 +165,30 @@ def test_a_part_that_is_not_heard_stops_first_is_fenced_then_and_comes_back_with
             site.env.network.restore_link(f"n{number}", f"n{number}/data")  # type: ignore[attr-defined]
         after = await parted.until_live(number)
         assert after.epoch > before.epoch and after.incarnation == before.incarnation
+
+    in_simulation(scenario)
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_a_short_lease_expires_on_time_among_longer_ones(is_inherited: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        parted = Parted(cluster)
+        await parted.start()
+        for number in cluster.nodes:
+            await parted.until_live(number)
+        await asyncio.sleep(0.1)
+        leader = cluster.leader
+        detector = parted.judges[leader.number]
+        detector.leader_changed(leader.number, not is_inherited)
+        register = Register(1, "agent", 1, 500, 0, None, (KNOWN_LEVELS[0], KNOWN_LEVELS[-1]), 0).encoded()
+        await cluster.site.on(leader.number, lambda: leader.replica.propose(MEMBERS, register))
+        registrations = leader.machines[1].registrations
+        await until(lambda: (1, "agent") in registrations)
+        detector.leader_changed(leader.number, True)
+        await asyncio.sleep(0.4)
+        assert not registrations[1, "agent"].is_fenced
+        await asyncio.sleep(0.35)
+        assert registrations[1, "agent"].is_fenced
 
     in_simulation(scenario)
 

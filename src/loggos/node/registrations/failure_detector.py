@@ -12,7 +12,8 @@ fenced simply registers again.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from loggos.base.errors import NotReadyError, OverloadedError
@@ -48,15 +49,16 @@ class FailureDetector(TableListener):
         log: Log,
         machine: MembersStateMachine,
         node: NodeId,
-        is_process_down: Callable[[NodeId], bool] = lambda node: False,
+        down_nodes: Callable[[], list[NodeId]] = list,
     ) -> None:
         self._env = env
         self._log = log
         self._machine = machine
         self._node = node
-        self._is_process_down = is_process_down
+        self._down_nodes = down_nodes
         self._clock = LeaseClock(log)
         self._leases: Leases[RegistrationKey] = Leases()
+        self._expiry_due_s = 0.0  # no lease expires before this monotonic time, because heartbeats only extend leases
         self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
         # Each registration's latest unacknowledged heartbeat, and its sender.
         self._unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]] = {}
@@ -117,6 +119,7 @@ class FailureDetector(TableListener):
                     self._leases.drop(key)
                 elif self._is_leader:
                     self._leases.grant(key, registration.timeout_ms, now_ms)  # its command counts as a heartbeat
+                    self._expiry_due_s = 0.0
 
     def interrupted(self) -> None:
         """Allow the commands that fence dead brokers and block stores to be proposed to the log again at once.
@@ -147,17 +150,17 @@ class FailureDetector(TableListener):
             return
         registration = self._machine.current(heartbeat.node, heartbeat.kind, heartbeat.epoch)
         if registration is not None:
-            self._leases.grant(registration.key, registration.timeout_ms, self._clock.now_ms())
-            self._unconfirmed[registration.key] = sender, heartbeat
+            key = registration.key
+            self._leases.grant(key, registration.timeout_ms, self._clock.now_ms())
+            self._unconfirmed[key] = sender, heartbeat
 
     # --- detecting failures -----------------------------------------------------------------------------------------------------
 
     def _begin_leases(self) -> None:
         """As a new leader, grant each registered process a full lease, because the previous leader's deadlines are unknown."""
-        self._leases.grant_all(
-            {registration.key: registration for registration in self._machine.registrations if not registration.is_fenced},
-            self._clock.now_ms(),
-        )
+        live = {registration.key: registration for registration in self._machine.registrations if not registration.is_fenced}
+        self._leases.grant_all(live, self._clock.now_ms())
+        self._expiry_due_s = 0.0
 
     def tick(self, now_s: float) -> None:
         """Fence the dead processes, and confirm the heartbeats. Call this every HEARTBEAT_MS with the monotonic time."""
@@ -167,27 +170,20 @@ class FailureDetector(TableListener):
             self._fence_exited()
         if self._is_leader:
             self._clock.tick(int(now_s * 1000))
-            self._fence_dead_nodes()
-            self._fence_expired()
-            self._confirm()
+            for node in self._down_nodes():
+                self._fence_node(node)
+            if now_s >= self._expiry_due_s:
+                self._fence_expired(now_s)
+            if self._unconfirmed:
+                unconfirmed, self._unconfirmed = self._unconfirmed, {}
+                self._log.read_barrier(partial(self._confirm, unconfirmed.values()))
 
-    def _confirm(self) -> None:
-        unconfirmed = self._unconfirmed
-        self._unconfirmed = {}
-        if not unconfirmed:
-            return
-
-        def on_barrier(index: Index | None) -> None:
-            if index is not None and self._is_leader:
-                self._send_confirmations(unconfirmed)
-
-        self._log.read_barrier(on_barrier)
-
-    def _send_confirmations(self, unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]]) -> None:
-        for sender, heartbeat in unconfirmed.values():
-            self._log.send_to_peer(
-                sender, MEMBERS, encode(LeaseAck(heartbeat.node, heartbeat.kind, heartbeat.epoch, heartbeat.sent_ms))
-            )
+    def _confirm(self, heartbeats: Iterable[tuple[NodeId, LeaseHeartbeat]], barrier: Index | None) -> None:
+        """Acknowledge the heartbeats if a read barrier that began after their arrival has confirmed this leader."""
+        if barrier is not None and self._is_leader:
+            for sender, heartbeat in heartbeats:
+                ack = LeaseAck(heartbeat.node, heartbeat.kind, heartbeat.epoch, heartbeat.sent_ms)
+                self._log.send_to_peer(sender, MEMBERS, encode(ack))
 
     def _exited_registrations(self) -> list[Registration]:
         """Return the registrations of local processes that have exited and are not fenced yet."""
@@ -204,18 +200,19 @@ class FailureDetector(TableListener):
         for registration in self._exited_registrations():
             self._fence(registration, FenceReason.ENDED)
 
-    def _fence_dead_nodes(self) -> None:
+    def _fence_node(self, node: NodeId) -> None:
         for registration in self._machine.registrations:
-            if self._is_process_down(NodeId(registration.node)) and not registration.is_fenced:
+            if registration.node == node and not registration.is_fenced:
                 self._fence(registration, FenceReason.ENDED)
 
-    def _fence_expired(self) -> None:
+    def _fence_expired(self, now_s: float) -> None:
         now_ms = self._clock.now_ms()
         for key in self._leases.pop_expired(now_ms, FENCES_PER_TICK_MAX):
             registration = self._machine.registrations.get(key)
             if registration is not None and not registration.is_fenced:
                 self._fence(registration, FenceReason.SILENT)
                 self._leases.grant(key, REGISTRATION_RETRY_MS, now_ms)
+        self._expiry_due_s = now_s + (self._leases.next_expiry_ms() - now_ms) / 1000
 
     def _fence(self, registration: Registration, reason: FenceReason) -> None:
         now_ms = int(self._env.clock.monotonic() * 1000)

@@ -164,12 +164,12 @@ class RegistrationManager(TableListener):
     def _tick(self) -> None:
         if not self._stopped:
             self._reconcile()
-            self._send_heartbeat()
-            delay_ms = self._heartbeat_due_ms - self._now_ms()
+            now_ms = self._now_ms()
+            self._send_heartbeat(now_ms)
+            delay_ms = self._heartbeat_due_ms - now_ms
             self._alarm.within(delay_ms if delay_ms > 0 else HEARTBEAT_MS)
 
-    def _send_heartbeat(self) -> None:
-        now_ms = self._now_ms()
+    def _send_heartbeat(self, now_ms: int) -> None:
         leader = self._log.leader
         if self.epoch and leader != NO_NODE and now_ms >= self._heartbeat_due_ms - _TIMER_ERROR_MS:
             self._heartbeat_due_ms = now_ms + heartbeat_delay_ms(self._clock.wall_ms(), self._lease_ms // HEARTBEATS_PER_LEASE)

@@ -26,7 +26,7 @@ class MembersNodeService(NodeService):
     def attach(self, replica: Replica) -> None:
         """Start the failure detector, which fences the brokers and block stores that have exited or stopped responding."""
         self.failure_detector = FailureDetector(
-            self._context.env, replica, self._context.members, self._context.config.node, self._context.is_process_down
+            self._context.env, replica, self._context.members, self._context.config.node, self._context.down_nodes
         )
         replica.ticker.hooks.append(self.failure_detector.tick)
         recorder = ZoneRecorder(replica, self._context.members, self._context.config.place.full_zone)

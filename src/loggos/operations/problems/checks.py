@@ -158,7 +158,7 @@ class ProblemChecks:
             int(peer),
             report,
             is_connected=self._replica.mesh.is_up(peer),
-            is_refusing=self._replica.mesh.is_process_down(peer),
+            is_refusing=peer in self._replica.mesh.down_nodes(),
             is_older=self._is_older(peer),
             is_fenced={each.state for each in members.registrations if each.node == peer} == {RegistrationState.FENCED},
             is_in_maintenance=peer in members.maintenance,

@@ -25,7 +25,7 @@ class ServiceContext:
 
     - `members`: the table of the cluster's registered broker and block store processes.
     - `client_addresses`: returns each node's ZooKeeper address, as far as it is known.
-    - `is_process_down`: returns whether a node's main process has exited, as far as this node can detect.
+    - `down_nodes`: returns the nodes whose main process has exited, as far as this node can detect.
     - `access`: signs clients in and checks their rights.
     - `crash_loop`: returns why the node's child process for streams and files keeps exiting, or "" if it does not.
     """
@@ -37,7 +37,7 @@ class ServiceContext:
     limits: ConnectionLimits
     members: MembersStateMachine
     client_addresses: Callable[[], dict[NodeId, str]]
-    is_process_down: Callable[[NodeId], bool]
+    down_nodes: Callable[[], list[NodeId]]
     access: AccessControl
     crash_loop: Callable[[], str] = str
 
