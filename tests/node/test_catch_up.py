@@ -199,7 +199,7 @@ def test_a_peer_that_takes_nothing_is_not_waited_for_for_ever() -> None:
             loop = asyncio.get_running_loop()
             for _ in range(40):
                 leader.replica.mesh.post(link.node, frame(FrameType.PEER_MESSAGE, b"\xff", bytes(100_000)))
-                link.flush()
+                leader.replica.mesh.flush()
             began = loop.time()
             assert not await link.drained()
             return loop.time() - began

@@ -115,7 +115,7 @@ def test_a_barrier_is_met_once_the_processs_own_copy_has_come_as_far() -> None:
         await until(lambda: node.replica.index == 1)
         answers: list[tuple[Index | None, dict[str, int]]] = []
         await cluster.site.on(1, lambda: log.read_barrier(lambda index: answers.append((index, dict(copy.totals)))))
-        await until(lambda: not log._barriers_in_flight and not log._barriers.has_waiting)
+        await until(lambda: not log._barriers_in_flight and not log._barriers.waiting)
         assert not answers and log.index == 0, "the cluster's answer is here, the state is not"
         await cluster.site.on(1, lambda: server.sync(connection))
         await until(lambda: answers)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from loggos.base.ids import Incarnation, NodeId
+from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment, ProtocolFactory
 from loggos.base.limits import PEER_HELLO_RETRY_MS, SNAPSHOT_TRANSFER_STALL_MS
 from loggos.node.peers import PEER_SUSPECT_MS, PeerLink, PeerMesh
@@ -170,9 +170,6 @@ class Owner:
     lost = 0
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
-        raise AssertionError("nobody dials it")
-
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
         raise AssertionError("nobody dials it")
 
     def peer_foreign(self, node: NodeId, hello: Hello) -> None:

@@ -39,14 +39,14 @@ class BarrierModel(RuleBasedStateMachine):
         self.waiting.append(caller)
         self.barriers.add(lambda index: self.done(caller, index), self.now)
 
-    @precondition(lambda self: self.barriers.has_waiting)
+    @precondition(lambda self: self.barriers.waiting)
     @rule()
     def start(self) -> None:
         context = self.barriers.start()
         assert context not in self.rounds, "a context is never used twice"
         self.rounds[context] = [caller for caller in self.waiting if caller not in self.answers]
         self.waiting = []
-        assert not self.barriers.has_waiting
+        assert not self.barriers.waiting
 
     @precondition(lambda self: self.rounds)
     @rule(data=st.data(), ahead=st.integers(0, 3), refused=st.booleans())
@@ -75,7 +75,7 @@ class BarrierModel(RuleBasedStateMachine):
 
     @invariant()
     def every_waiter_is_known(self) -> None:
-        assert self.barriers.has_waiting == any(caller not in self.answers for caller in self.waiting)
+        assert bool(self.barriers.waiting) == any(caller not in self.answers for caller in self.waiting)
 
     def teardown(self) -> None:
         self.now += 3 * TIMEOUT_S
@@ -110,7 +110,7 @@ def test_a_refused_round_keeps_its_deadline() -> None:
     barriers, answers, now = BarrierQueue(TIMEOUT_S), list[Index | None](), 1.0
     barriers.add(answers.append, now)
     while not answers:
-        if barriers.has_waiting:
+        if barriers.waiting:
             barriers.granted(barriers.start(), Slot(-1))
         now += 0.5
         barriers.expire(now)

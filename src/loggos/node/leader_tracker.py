@@ -7,7 +7,7 @@ leader or the connection to the leader breaks, the services are notified that th
 
 from __future__ import annotations
 
-from loggos.base.ids import NO_NODE, NodeId
+from loggos.base.ids import NO_NODE
 from loggos.consensus.types import Status
 from loggos.node.interfaces import ReplicaContext
 
@@ -24,14 +24,15 @@ class LeaderTracker:
         self._term_began_s = 0.0
         self._has_led = False  # since the last interruption
         self.is_suspended = False  # the leader is about to resign
-        self.leader = self._usable_leader()  # stored, because every write reads it
+        self._find_leader()
 
-    def _usable_leader(self) -> NodeId:
-        """Return the id of the leader that accepts proposals, or 0 if none is known or this node cannot reach it."""
+    def _find_leader(self) -> None:
+        """Set the `leader` that services may use, and the `destination` of what they have already queued. 0 means none."""
         status = self.status
-        if self.is_suspended or not status.is_reachable or (status.leader == self._replica.node and not status.settled):
-            return NO_NODE
-        return status.leader
+        is_usable = status.is_reachable and (status.settled or status.leader != self._replica.node)
+        self.leader = status.leader if is_usable and not self.is_suspended else NO_NODE
+        # A leader that is about to resign still commits what it has accepted.
+        self.destination = self._replica.node if self.is_suspended and status.settled else self.leader
 
     @property
     def cluster_ms(self) -> int:
@@ -48,14 +49,13 @@ class LeaderTracker:
     def suspend(self) -> None:
         """Report no leader until the current one has gone, so that the services hold their proposals for its successor."""
         self.is_suspended = True
-        self.leader = NO_NODE
+        self._find_leader()
         self._announce()
 
-    def update(self, status: Status | None) -> None:
-        """Act on the role and leader that the consensus engine reports. `status` is None if they have not changed."""
-        self._pending_status = status or self._pending_status
-        if self._pending_status is not None:
-            self.apply_pending()
+    def update(self, status: Status) -> None:
+        """Act on a change of the role or leader that the consensus engine reports."""
+        self._pending_status = status
+        self.apply_pending()
 
     def apply_pending(self) -> None:
         """Act on the role and leader that the consensus engine last reported, and notify the services of any change.
@@ -75,7 +75,7 @@ class LeaderTracker:
         self.status = new
         is_same_term = (old.leader, old.ballot) == (new.leader, new.ballot)
         self.is_suspended = self.is_suspended and is_same_term
-        self.leader = self._usable_leader()
+        self._find_leader()
         if not is_same_term:
             if new.leader != NO_NODE:  # without a leader, pending proposals may still be applied, and clients have no better node
                 self.interrupt()

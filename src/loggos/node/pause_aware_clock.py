@@ -24,11 +24,12 @@ class PauseAwareClock:
         self._last_read_s = clock.monotonic()
         self._now_s = self._last_read_s
 
-    def advance(self) -> None:
-        """Move the clock forward by the real time since the last call, capped so that a pause of the process barely counts."""
+    def advance(self) -> float:
+        """Add the real time since the last call, capped so that a pause of the process barely counts, and return the time."""
         read_s = self._clock.monotonic()
         self._now_s += min(read_s - self._last_read_s, PAUSE_COUNTED_MS_MAX / 1000)
         self._last_read_s = read_s
+        return self._now_s
 
     def monotonic(self) -> float:
         """Return the monotonic time in seconds, without long pauses of this process, as of the last call of `advance`."""

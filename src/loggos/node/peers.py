@@ -56,25 +56,30 @@ PEER_QUEUE_BYTES_MAX: Final = 32 << 20  # unsent bytes per peer; beyond it messa
 PEER_SUSPECT_MS: Final = 1_000  # a connection older than this is reopened when the peer turns out to have been away
 PEER_HELLO_DEADLINE_MS: Final = 5_000  # a connection without a hello by then is closed; real peers send it at once
 PEER_HELLO_BYTES_MAX: Final = 64 << 10  # bytes accepted before the hello is complete; a hello has a few hundred
+_HELLO: Final = FrameType.HELLO  # needed for every frame, and enum lookups are slow
 
 
 class MeshOwner(Protocol):
-    """The callbacks through which a node's peer connections report handshakes, messages and disconnects."""
+    """The callbacks through which a node's peer connections report handshakes and disconnects."""
 
     def peer_hello(self, node: NodeId, hello: Hello) -> None:
         """Called with each valid handshake message (`hello`) of a peer. A peer sends it again whenever its content changes."""
-
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
-        """Called with each message from a peer other than its handshake. Raising PeerError closes the connection.
-
-        `kind` is the message type, and `incarnation` is the id of the peer's data directory.
-        """
 
     def peer_lost(self, node: NodeId) -> None:
         """Called when a connection to or from the peer has broken."""
 
     def peer_foreign(self, node: NodeId, hello: Hello) -> None:
         """Called when a peer belongs to another cluster with the same name, or runs another engine. It is rejected."""
+
+
+class FrameReceiver(Protocol):
+    """The consumer of the peers' frames, other than their handshakes."""
+
+    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
+        """Handle a frame from the peer whose data directory has the id `incarnation`. PeerError closes the connection."""
+
+    def run_ready(self) -> None:
+        """Called after the frames that arrived together, to do the work that they caused."""
 
 
 class RemovedPeerError(PeerError):
@@ -138,7 +143,6 @@ class PeerLink:
         self.address = address
         self.transport: asyncio.WriteTransport | None = None
         self._protocol: _Outbound | None = None
-        self._outgoing: list[Buffer] = []
         self._opened_s = 0.0
         self._attempt: asyncio.Timeout | None = None  # the connection attempt in progress
         self._attempted_s = 0.0  # when it began
@@ -146,32 +150,20 @@ class PeerLink:
         self.knows_peer = False  # a hello has arrived since the peer was last lost
         self.is_refused = False  # the last attempt was refused: the host is up, but the port is closed
         self.is_retired = False  # the peer has left the cluster or has moved, so this link is not used any more
-        self.dropped = 0
         self.closed_event = asyncio.Event()
 
     def is_writable(self) -> bool:
         """Return whether the connection is open and its send buffer is within the limit."""
         return self.transport is not None and self.transport.get_write_buffer_size() <= PEER_QUEUE_BYTES_MAX
 
-    def post(self, buffers: list[Buffer]) -> None:
-        """Queue encoded messages for the peer node until the next `flush`.
-
-        They are dropped if the connection to the peer is closed or its send buffer is full.
-        """
-        if self.is_writable():
-            self._outgoing.extend(buffers)
-        else:
-            self.dropped += 1
-
-    def flush(self) -> None:
-        """Write the queued buffers to the socket."""
-        if self._outgoing and self.transport is not None:
-            self.transport.writelines(self._outgoing)
-            self._outgoing = []
+    def write(self, buffers: list[Buffer]) -> None:
+        """Write frames to the socket. They are dropped if the connection is closed or its send buffer is full."""
+        if self.transport is not None and self.is_writable():
+            self.transport.writelines(buffers)
 
     async def drained(self) -> bool:
         """Wait until the send buffer has drained. Return False if the connection breaks or stalls first."""
-        self.flush()
+        self._mesh.flush()
         protocol = self._protocol
         if protocol is None:
             return False
@@ -186,7 +178,7 @@ class PeerLink:
             return
         self.transport = transport
         self._protocol = protocol
-        self._outgoing = []
+        self._mesh.posted.pop(self, None)  # a connection must begin with the hello
         self.is_refused = False
         self._opened_s = self._mesh.env.clock.monotonic()
         self.send_hello()
@@ -199,8 +191,7 @@ class PeerLink:
                 hello = msgspec.structs.replace(hello, to=int(self.node))
                 if self._mesh.gate is not None and (connected := self._mesh.gate.connected_voters(self.node)):
                     hello = msgspec.structs.replace(hello, connected=connected)
-            self.post(frame(FrameType.HELLO, encode_hello(hello)))
-            self.flush()
+            self.write(self._mesh.posted.pop(self, []) + frame(FrameType.HELLO, encode_hello(hello)))
 
     def report_removal(self, cluster_id: int) -> None:
         """Handle a peer's notice that this node was removed from the cluster `cluster_id`, which makes this node stop."""
@@ -210,7 +201,7 @@ class PeerLink:
     def retire(self) -> None:
         """Send what is queued, close the connection and stop dialling, without reporting the peer as lost."""
         self.is_retired = True
-        self.flush()
+        self._mesh.flush()
         if self.transport is not None:
             self.transport.close()
         self.transport = self._protocol = None
@@ -244,7 +235,6 @@ class PeerLink:
         if self._protocol is protocol:
             self.transport = None
             self._protocol = None
-            self._outgoing = []
             self.closed_event.set()
             self._mesh.lost(self.node)
 
@@ -334,14 +324,17 @@ class _Inbound(asyncio.Protocol):
                 self._transport.close()
             else:
                 self.abort()
+        if self._mesh.receiver is not None:
+            self._mesh.receiver.run_ready()
 
     def _frame(self, kind: FrameType, body: bytes) -> None:
-        if kind is FrameType.HELLO:
+        if kind is _HELLO:
             self._on_hello(decode_hello(body))
         elif self.hello is None:
             raise PeerError("the connection does not begin with a hello")
-        elif self._transport is not None and not self._transport.is_closing():
-            self._mesh.owner.peer_frame(NodeId(self.hello.node), Incarnation(self.hello.incarnation), kind, body)
+        elif self._mesh.receiver is not None and self._transport is not None and not self._transport.is_closing():
+            self._mesh.senders[self.hello.node] = None
+            self._mesh.receiver.peer_frame(NodeId(self.hello.node), Incarnation(self.hello.incarnation), kind, body)
 
     def _on_hello(self, hello: Hello) -> None:
         self._mesh.check_hello(hello)
@@ -400,6 +393,7 @@ class PeerMesh:
     ) -> None:
         self.env = env
         self.owner = owner
+        self.receiver: FrameReceiver | None = None  # without one, frames are dropped
         self.hello = hello
         self._log = log
         self._count = count
@@ -409,9 +403,10 @@ class PeerMesh:
         self._handshakes_max = handshakes_max
         self.receiving: dict[NodeId, _Inbound] = {}
         self.links = {node: PeerLink(self, node, address) for node, address in addresses.items() if node != hello.node}
+        self.senders: dict[int, None] = {}  # the peers that have sent a frame since the owner cleared this
         self.gate: PeerGate | None = None  # without one, the peers are those in `addresses`
         self._server: Server | None = None
-        self._posted: dict[NodeId, None] = {}
+        self.posted: dict[PeerLink, list[Buffer]] = {}
         self._rejections = RejectionLogLimit()
 
     async def start(self, host: str, port: int) -> None:
@@ -439,7 +434,6 @@ class PeerMesh:
             inbound.abort()
         self.links[node].retire()
         self.lost(node)
-        self._posted.pop(node, None)
         del self.links[node]
 
     def hello_of(self, node: NodeId) -> Hello | None:
@@ -476,14 +470,14 @@ class PeerMesh:
         """Queue buffers for a peer until the next `flush`. They are dropped if its connection is closed or congested."""
         link = self.links.get(node)
         if link is not None:
-            link.post(buffers)
-            self._posted[node] = None
+            self.posted.setdefault(link, []).extend(buffers)
 
     def flush(self) -> None:
         """Write the buffers queued for all peers to their sockets."""
-        for node in self._posted:
-            self.links[node].flush()
-        self._posted.clear()
+        if posted := self.posted:
+            self.posted = {}
+            for link, buffers in posted.items():
+                link.write(buffers)
 
     def is_writable(self, node: NodeId) -> bool:
         """Return whether the connection to a peer is open and not congested, so that messages would be sent and not dropped."""
@@ -567,7 +561,7 @@ class PeerMesh:
             self._server.close()
         for inbound in list(self.inbound):
             inbound.abort()
+        self.flush()
         for link in self.links.values():
             if link.transport is not None:
-                link.flush()
                 link.transport.close()

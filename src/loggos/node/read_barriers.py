@@ -35,26 +35,21 @@ class BarrierQueue:
         """
         self._timeout_s = timeout_s
         self._next = first_context
-        self._waiting: list[BarrierCallback] = []
+        self.waiting: list[BarrierCallback] = []  # the callers whose request has not been sent to the leader
         self._waiting_since = 0.0
         self._requested: dict[int, _Round] = {}
         self._granted: list[_Round] = []
 
     def add(self, done: BarrierCallback, now: float) -> None:
         """Queue a callback that gets the log index once a local read is linearizable, or None on a timeout."""
-        if not self._waiting:
+        if not self.waiting:
             self._waiting_since = now
-        self._waiting.append(done)
-
-    @property
-    def has_waiting(self) -> bool:
-        """Whether any caller is waiting for its linearizable read request to be sent to the leader."""
-        return bool(self._waiting)
+        self.waiting.append(done)
 
     @property
     def has_pending(self) -> bool:
         """Whether any caller that waits for a linearizable read has not been answered yet."""
-        return bool(self._waiting or self._requested or self._granted)
+        return bool(self.waiting or self._requested or self._granted)
 
     def start(self) -> int:
         """Combine all callers that wait for a linearizable read into one request to the leader, and return the request's id.
@@ -62,8 +57,8 @@ class BarrierQueue:
         The request has the deadline of the oldest caller.
         """
         self._next += 1
-        self._requested[self._next] = _Round(self._waiting_since + self._timeout_s, self._waiting)
-        self._waiting = []
+        self._requested[self._next] = _Round(self._waiting_since + self._timeout_s, self.waiting)
+        self.waiting = []
         return self._next
 
     def granted(self, context: int, slot: Slot) -> None:
@@ -76,8 +71,8 @@ class BarrierQueue:
             return
         if slot < 0:
             since = found.deadline - self._timeout_s
-            self._waiting_since = min(since, self._waiting_since) if self._waiting else since
-            self._waiting = found.callers + self._waiting
+            self._waiting_since = min(since, self._waiting_since) if self.waiting else since
+            self.waiting = found.callers + self.waiting
             return
         found.slot = slot
         self._granted.append(found)
@@ -99,17 +94,17 @@ class BarrierQueue:
             self._requested = {context: r for context, r in self._requested.items() if r.deadline > now}
             self._granted = [r for r in self._granted if r.deadline > now]
             _answer(late, None)
-        if self._waiting and self._waiting_since + self._timeout_s <= now:
-            callers = self._waiting
-            self._waiting = []
+        if self.waiting and self._waiting_since + self._timeout_s <= now:
+            callers = self.waiting
+            self.waiting = []
             _answer([_Round(now, callers)], None)
 
     def fail_all(self) -> None:
         """Pass None to all callers that wait for a linearizable read, because the process is stopping."""
-        rounds = [*self._requested.values(), *self._granted, _Round(0.0, self._waiting)]
+        rounds = [*self._requested.values(), *self._granted, _Round(0.0, self.waiting)]
         self._requested = {}
         self._granted = []
-        self._waiting = []
+        self.waiting = []
         _answer(rounds, None)
 
 

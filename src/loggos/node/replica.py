@@ -1,8 +1,8 @@
 """A node's replica of the log: it does the I/O for the consensus engine, and lets the node's services propose and subscribe.
 
-The work is done in *turns*, at most one per event loop iteration. A turn first hands the queued proposals to the engine (on the
-leader) or forwards them (on a follower). It then does what the engine asks for: persist, send, apply, and complete linearizable
-reads. Incoming events only schedule a turn, so the work is batched and not done per message.
+The work is done in *turns*. A turn first hands the queued proposals to the engine (on the leader) or forwards them (on a
+follower). It then does what the engine asks for: persist, send, apply, and complete linearizable reads. Proposals only schedule a
+turn, so that those of one loop iteration share a slot. What a peer sends is already a batch, so its turn runs at once.
 
 The safety rules (docs/internals/safety-rules.md) are kept by its components: 2 and 7 by persister.py, 8 by read_barriers.py, 10
 by `check_disk`, 12 by outbox.py, 14 by leader_tracker.py, 15 by feature_levels.py and 18 by consistency_check.py.
@@ -209,14 +209,15 @@ class Replica:
 
     def _on_timer(self) -> None:
         if not self.stopped:
+            now = self.env.clock.monotonic()
             self._clock_due_s = 0.0  # a deadline of the engine may have set the timer
-            self._tick(self.env.clock.monotonic())
+            self._advance_clock(now)
+            self._tick(now)
             self._turn()
 
     def _tick(self, now: float) -> None:
-        """Run the timers of the engine, of this replica and of the services."""
+        """Run the timers of this replica and of the services."""
         self.engine.set_has_waiters(self.registry.listeners.has_waiters())
-        self._advance_clock(now)
         if now >= self._check_due_s or not self.ticker.is_idle:
             self._check_due_s = now + IDLE_CHECK_MS / 1000
             self.check_disk()
@@ -236,16 +237,16 @@ class Replica:
 
     def _idle_ms(self) -> int:
         """Return how long this node may sleep before its next timer tick, or 0 while it is busy."""
-        is_busy = not self.persister.idle or self.barriers.has_waiting or not self._has_recovered
+        is_busy = not self.persister.idle or self.barriers.waiting or not self._has_recovered
         return 0 if is_busy else self.engine.idle_ms()
 
     def _advance_clock(self, now_s: float) -> None:
         if now_s < self._clock_due_s:
             return
         self._clock_due_s = now_s + CLOCK_LAG_MS_MAX / 1000
-        self.running_clock.advance()
+        running_s = self.running_clock.advance()
         if self._ticking:
-            self.engine.tick(int(self.running_clock.monotonic() * 1000))
+            self.engine.tick(int(running_s * 1000))
 
     def log_level_change(self) -> bool:
         """Write a log line if the cluster's feature level has changed, and return whether it has."""
@@ -353,7 +354,7 @@ class Replica:
             if self.ticker.is_idle:
                 self._advance_clock(self.env.clock.monotonic())
             handler(node, incarnation, body)
-            if not self._turn_scheduled and kind is not _FORWARD and (kind is not _MESSAGE or self.engine.has_ready()):
+            if kind is not _MESSAGE and kind is not _FORWARD:
                 self.schedule()
         except PeerError:
             raise  # the peer's fault: the mesh closes the connection
@@ -422,6 +423,11 @@ class Replica:
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
 
+    def run_ready(self) -> None:
+        """Run a turn at once if the engine has work, unless one is scheduled. Only a callback of the event loop may call this."""
+        if not self._turn_scheduled and self.engine.has_ready():
+            self._turn()
+
     def _turn(self) -> None:
         self._turn_scheduled = False
         if self.stopped:
@@ -430,14 +436,22 @@ class Replica:
         try:
             if self.ticker.is_idle:
                 self._advance_clock(started)
-            self._submit()
+            destination = self.leader_tracker.destination
+            if self.barriers.waiting and destination != NO_NODE:
+                self.engine.read_barrier(self.barriers.start())
+            if destination == self.node:
+                self._propose_queued()
+            elif self.outbox.queue:
+                self._forward_queued(destination)
             while (ready := self.engine.ready()) is not None:
                 self._handle_ready(ready)
-                if self.env.clock.monotonic() - started > TURN_MS_MAX / 1000 and self.engine.has_ready():
+                if not self.engine.has_ready():
+                    break
+                if self.env.clock.monotonic() - started > TURN_MS_MAX / 1000:
                     self.schedule()  # a long backlog, as after a start: serve peers and clients in between
                     break
-            self.outbox.notify_writable()
             self.mesh.flush()
+            self.outbox.notify_writable()
             if self.ticker.is_idle:
                 self._end_idle_turn(started)
         except Exception as error:  # supervision: a turn that fails leaves this node's state unknown
@@ -445,33 +459,23 @@ class Replica:
         self.metrics.loop_turn.observe(self.env.clock.monotonic() - started)
 
     def _end_idle_turn(self, now_s: float) -> None:
-        """Tick often again if this turn has begun work. Otherwise a follower ticks early, which saves it a wake-up."""
-        if not self._idle_ms():
-            self.ticker.hurry()
-        elif now_s >= self.ticker.early_s and not self.leader_tracker.status.settled and not self.stopped:
+        """Let a follower tick early, which saves it a wake-up. Tick often again if this turn has begun work."""
+        if now_s >= self.ticker.early_s and not self.leader_tracker.status.settled and not self.stopped:
             self._tick(now_s)
-            self.mesh.flush()
-            if self.engine.has_ready():
+            if self.mesh.posted or self.engine.has_ready():
                 self.schedule()
+        elif not self._idle_ms():
+            self.ticker.hurry()
 
-    def _submit(self) -> None:
-        """Pass queued linearizable reads to the consensus engine, and propose queued commands or forward them to the leader."""
-        leader = self.leader_tracker.leader
-        if leader == NO_NODE:
-            if not (self.leader_tracker.is_suspended and self.leader_tracker.status.settled):
-                return
-            leader = self.node  # a leader that is about to resign still commits what it has accepted
+    def _propose_queued(self) -> None:
         self._group_commit.check_chosen()
-        if self.barriers.has_waiting:
-            self.engine.read_barrier(self.barriers.start())
-        if not self.outbox.queue or self.writes_stopped:
-            return
-        if leader == self.node:
-            while self.outbox.queue and self._group_commit.should_propose(self.links.quorum_ms):
-                self._group_commit.record_proposal()
-                taken = self.engine.propose(encode_batch(self.next_stamps(), self.outbox.take(BATCH_BYTES_MAX)))
-                assert taken, "the engine rejected a batch although can_propose() was True"
-        elif self.mesh.is_writable(leader):
+        while self.outbox.queue and not self.writes_stopped and self._group_commit.should_propose(self.links.quorum_ms):
+            self._group_commit.record_proposal()
+            taken = self.engine.propose(encode_batch(self.next_stamps(), self.outbox.take(BATCH_BYTES_MAX)))
+            assert taken, "the engine rejected a batch although can_propose() was True"
+
+    def _forward_queued(self, leader: NodeId) -> None:
+        if self.mesh.is_writable(leader) and not self.writes_stopped:
             self.engine.set_has_waiters(True)  # at once, so that a heartbeat reply after this frame does not report the opposite
             while self.outbox.queue:
                 runs = self.outbox.take(BATCH_BYTES_MAX)
@@ -488,9 +492,10 @@ class Replica:
             self.engine.persisted(ready.number)
         if ready.messages:
             self._send(ready.messages)
-        self.mesh.flush()
-        self.leader_tracker.update(ready.status)
+        if ready.status is not None:
+            self.leader_tracker.update(ready.status)
         if ready.committed:
+            self.mesh.flush()  # so that the peers work while this node applies
             self._apply(ready.committed)
             self.leader_tracker.apply_pending()
         for context, slot in ready.reads:
@@ -552,10 +557,12 @@ class Replica:
             self.resign("the disk is nearly full")
 
     def durable_done(self) -> None:
-        """After a journal write has completed, flush the messages that waited for it, and schedule any further consensus work."""
+        """After a journal write has completed, flush the messages that waited for it, and do any further consensus work."""
         self.mesh.flush()
-        if self.engine.has_ready():
-            self.schedule()
+        if self.persister.idle:
+            self.run_ready()
+        else:
+            self.schedule()  # the next write starts first
 
     def _apply(self, committed: tuple[Entry, ...]) -> None:
         registry = self.registry

@@ -55,7 +55,7 @@ from loggos.node.replica import Replica
 from loggos.node.snapshots.meta import decode_meta
 from loggos.node.state_machine_registry import StateMachine, StateMachineRegistry
 from loggos.node.storage_sizes import StorageSizes, check_free_space, fit_to_volume
-from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL_OF_ENGINE, BootstrapState, FrameType, Hello
+from loggos.node.wire import HAVE_IDENTITIES, PROTOCOL_OF_ENGINE, BootstrapState, Hello
 from loggos.storage import identity as identities
 from loggos.storage.identity import CLUSTER_ID_BITS, FIRST_CLUSTER_ID, NO_CLUSTER_ID, Identity
 from loggos.storage.journal import Journal, RecoveredJournal, open_journal
@@ -154,8 +154,6 @@ class ClusterMember:
         self._hellos: dict[NodeId, Hello] = {}
         self._foreign: dict[NodeId, Hello] = {}  # peers whose address is used by a node of another cluster
         self._hello_received = asyncio.Event()
-        # peers that sent a frame since the last check; None while there is a leader
-        self._answering: dict[NodeId, None] | None = None
         hello = self._hello(BootstrapState.EMPTY, 0, NO_CLUSTER_ID)
         addresses = config.peer_addresses()
         self.mesh = PeerMesh(env, self, hello, addresses, log, self.metrics.count, handshakes_max)
@@ -453,7 +451,7 @@ class ClusterMember:
         replica.snapshots.creator.resume(opened.recovered.deferred_bytes + entries_bytes(restored.entries), snapshot_bytes)
         self.membership = self._components.membership(self.config, replica, self.roster)
         attach(replica)
-        self.replica = replica
+        self.replica = self.mesh.receiver = replica
         self.env.spawner.spawn(opened.recovered.journal.keep_prepared(), "prepare-segments")
         self.env.spawner.spawn(self._log_missing_leader(replica), "no-leader")
         replica.start(campaign=not self._is_fresh(opened) or self._all_have_identities())
@@ -464,17 +462,19 @@ class ClusterMember:
     async def _log_missing_leader(self, replica: Replica) -> None:
         """Run forever, logging why there is no leader once that has lasted NO_LEADER_LOG_MS, and when the reason changes."""
         logged: dict[str, Any] | None = None
+        has_leader = True
         while True:
+            had_leader = has_leader
+            self.mesh.senders.clear()
             await asyncio.sleep(NO_LEADER_LOG_MS / 1000)
-            answering = self._answering
-            self._answering = {} if replica.status.leader == NO_NODE else None
-            if self._answering is None:
+            has_leader = replica.status.leader != NO_NODE
+            if has_leader:
                 logged = None
-            elif answering is not None and (reason := self._no_leader_fields(replica, answering)) != logged:
+            elif not had_leader and (reason := self._no_leader_fields(replica, self.mesh.senders)) != logged:
                 logged = reason
                 self.log("no leader", **reason)
 
-    def _no_leader_fields(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
+    def _no_leader_fields(self, replica: Replica, answering: dict[int, None]) -> dict[str, Any]:
         """Return log fields that explain why there is no leader: the voters that are missing, silent, or have lost their data.
 
         `answering` holds the peers that have recently sent a message. A node that has lost its own data cannot judge the others,
@@ -582,13 +582,6 @@ class ClusterMember:
         voters = self.roster.voters
         if 2 * len(self._foreign.keys() & voters) > len(voters) and not self.mesh.receiving:
             self._fatal(foreign_majority_error(self.mesh.hello, self._foreign.values()))
-
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
-        """Pass a peer's message on to the log replica, if that has started."""
-        if self._answering is not None:
-            self._answering[node] = None
-        if self.replica is not None:
-            self.replica.peer_frame(node, incarnation, kind, body)
 
     def peer_lost(self, node: NodeId) -> None:
         """Handle a broken connection to a peer, and forget its handshake if the cluster is still bootstrapping."""

@@ -138,6 +138,7 @@ PROTOCOL: Final = 7
 # handshake, but it rejects another number.
 PROTOCOL_OF_ENGINE: Final = {PAXOS: PROTOCOL, RAFT: 1000 + PROTOCOL}
 _TYPE_CRCS: Final = [crc32c(bytes((kind,))) for kind in range(256)]
+_JOINED_BYTES_MAX: Final = 4 << 10  # up to here, a copy costs less than the event loop's write of several buffers
 _hello_decoder = msgspec.json.Decoder(Hello)
 
 
@@ -148,7 +149,8 @@ def frame(kind: IntEnum, *body: Buffer) -> list[Buffer]:
     for part in body:
         crc = crc32c(part, crc)
         size += len(part)
-    return [HEAD.pack(size, crc, kind), *body]
+    buffers = [HEAD.pack(size, crc, kind), *body]
+    return [b"".join(buffers)] if size <= _JOINED_BYTES_MAX else buffers
 
 
 def encode_hello(hello: Hello) -> bytes:

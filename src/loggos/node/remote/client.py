@@ -267,7 +267,7 @@ class RemoteLog:
         for priority, outbox in self._outboxes.items():
             while outbox.queue:
                 stream.send(frame(RemoteFrameType.PROPOSE, PROPOSE.pack(self._epoch, priority), *outbox.take(BATCH_BYTES_MAX)))
-        if self._barriers.has_waiting and len(self._barriers_in_flight) < REMOTE_BARRIERS_MAX:
+        if self._barriers.waiting and len(self._barriers_in_flight) < REMOTE_BARRIERS_MAX:
             context = self._barriers.start()
             self._barriers_in_flight[context] = None
             stream.send(frame(RemoteFrameType.BARRIER, CONTEXT.pack(context)))

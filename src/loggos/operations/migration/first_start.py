@@ -24,13 +24,13 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
-from loggos.base.ids import Incarnation, NodeId
+from loggos.base.ids import NodeId
 from loggos.base.interfaces import Disk
 from loggos.base.limits import FIRST_START_LOG_MS
 from loggos.base.timeouts import is_set_within
 from loggos.node.peers import PeerMesh
 from loggos.node.startup import NOTHING_TO_REJOIN, ClusterMember
-from loggos.node.wire import BootstrapState, FrameType, Hello, ImportOffer
+from loggos.node.wire import BootstrapState, Hello, ImportOffer
 from loggos.operations.backup.restore import leave_former_cluster
 from loggos.operations.migration.import_checks import NOT_COMPARED, check_import
 from loggos.operations.migration.import_record import DISCARD_CLUSTER, DROPPED, PENDING, RECORD, ImportRecord, read_record
@@ -157,9 +157,6 @@ class _Comparison:
 
     def peer_lost(self, node: NodeId) -> None:
         self._changed.set()
-
-    def peer_frame(self, node: NodeId, incarnation: Incarnation, kind: FrameType, body: bytes) -> None:
-        """Ignore the messages of a running cluster. Its handshake ends the comparison."""
 
     def peer_foreign(self, node: NodeId, hello: Hello) -> None:
         """Do nothing: a peer with another engine is logged, and the comparison waits until that is corrected."""
