@@ -33,6 +33,7 @@ from loggos.consensus.types import (
     Status,
     Voter,
 )
+from loggos.sim.scenarios.cache_invariants import cache_checked_engine
 from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
 from tests.consensus.broken_rule import BrokenRule
 from tests.consensus.raft.rules import RaftRules
@@ -330,6 +331,7 @@ class World:
 
     def with_rules(self, engine: type[Engine]) -> type[Engine]:
         """Return a subclass of the engine whose decisions are checked as it makes them."""
+        engine = cache_checked_engine(engine)
         if issubclass(engine, Raft):
             return self.raft_rules.checked(engine)
         return vote_reporting_engine(engine, self.check_counted)

@@ -9,7 +9,7 @@ from loggos.consensus.paxos.election import Campaign
 from loggos.consensus.paxos.engine import Paxos
 from loggos.consensus.paxos.leader import Leadership
 from loggos.consensus.paxos.messages import Accepted
-from loggos.consensus.types import Entry, Message, Outgoing
+from loggos.consensus.types import Entry, Message
 
 
 class PromiseBeforeDisk(Paxos):
@@ -21,7 +21,7 @@ class PromiseBeforeDisk(Paxos):
 
 class AcceptedBeforeDisk(Paxos):
     def send_after(self, to: NodeId, message: Message) -> None:
-        (self.messages if isinstance(message, Accepted) else self.messages_after).append(Outgoing(to, message))
+        (self.messages if isinstance(message, Accepted) else self.messages_after).append((to, message))
 
 
 class SelfVoteBeforeDisk(Paxos):
@@ -47,12 +47,8 @@ class ForgetsAccepted(Paxos):
 class AnyAccept(Paxos):
     """A stale leader's Accept is taken after a higher promise."""
 
-    def may_accept(self, ballot: Ballot) -> bool:
-        return True
-
-    def follow(self, leader: NodeId, ballot: Ballot) -> None:
-        if ballot >= self.promised:
-            super().follow(leader, ballot)
+    def accept_leader(self, sender: NodeId, ballot: Ballot) -> bool:
+        return ballot < self.promised or super().accept_leader(sender, ballot)
 
 
 class PersistedByWatermark(Paxos):
@@ -133,10 +129,9 @@ class ReadsUnsettled(Paxos):
 class LearnsBeforeOwnDisk(Paxos):
     """A follower takes the leader's vote and its own for a quorum before its own disk has the entry."""
 
-    def record_pending_write(self, has_entries: bool) -> None:
-        super().record_pending_write(has_entries)
-        if self.pending_writes:
-            self.own_held_durable(self.pending_writes[-1].ballot, self.pending_writes[-1].held)
+    def record_pending_write(self) -> None:
+        super().record_pending_write()
+        self.own_held_durable(self.pending_writes[-1].ballot, self.pending_writes[-1].held)
 
 
 class KeepsVotesOfAnotherLeader(Paxos):

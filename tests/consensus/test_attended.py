@@ -10,7 +10,7 @@ from loggos.base.limits import HEARTBEAT_MS
 from loggos.consensus.engine import Engine
 from loggos.consensus.paxos.messages import CODEC, Accept, Heartbeat, HeartbeatReply
 from loggos.consensus.raft import messages as raft
-from loggos.consensus.types import Message, Outgoing
+from loggos.consensus.types import Message
 from tests.consensus.harness import Node, World
 
 
@@ -94,7 +94,7 @@ def test_a_queued_reply_reports_a_client_that_has_begun_to_wait(engine_type: typ
     world, leader, idle, _ = with_an_idle_follower(engine_type)
     idle.sent.clear()
     world.run(2 * HEARTBEAT_MS)
-    replies = [Outgoing(to, message) for to, message in idle.sent if hasattr(message, "has_waiters")]
+    replies = [(to, message) for to, message in idle.sent if hasattr(message, "has_waiters")]
     assert replies and not any(message.has_waiters for _, message in replies)
     idle.engine.messages += replies
     idle.engine.set_has_waiters(True)

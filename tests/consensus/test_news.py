@@ -1,7 +1,7 @@
 """`has_ready` is what tells a driver that it need not ask `ready`: whenever `ready` would give something, it must have said so.
 
 The other way round is not required, only wished for: that news turns out to be none is a turn in vain, not a loss. It may be
-so where a leader is closing open slots, where barriers wait for a round, where everybody left unattended is not reported, and
+so where a leader is closing open slots, where everybody left unattended is not reported, and
 where a promise that was to be saved has been saved already.
 """
 
@@ -34,19 +34,13 @@ RAFT_NOOP = Entry(Slot(1), Term(0), TERM, EntryKind.NOOP, b"")
 class Checked(Engine):
     """Asks for effects whatever `has_ready` says, and compares."""
 
-    asks_anyway = False
     # "full"; "empty": asked in vain although there was said to be news; "silent": there was said to be nothing, and was nothing
     tally: ClassVar[Counter[str]] = Counter()
 
-    def has_ready(self) -> bool:
-        return self.asks_anyway or super().has_ready()
-
     def ready(self) -> Ready | None:
-        reported = super().has_ready()
+        reported = self.has_ready()
         expected = reported and not self.may_be_in_vain()
-        self.asks_anyway = True
         found = super().ready()
-        self.asks_anyway = False
         assert reported or found is None, f"nobody was notified of {found}"
         assert found is not None or not expected, "there is said to be news, and there is none"
         self.tally["full" if found is not None else "empty" if reported else "silent"] += 1
@@ -60,7 +54,7 @@ class Checked(Engine):
 class CheckedPaxos(Checked, Paxos):
     def may_be_in_vain(self) -> bool:
         lead = self.lead
-        leading = lead is not None and (lead.campaign is not None or bool(self.waiting) or lead.announced < self.log.chosen)
+        leading = lead is not None and (lead.campaign is not None or lead.announced < self.log.chosen)
         return leading or self.must_save
 
 

@@ -19,8 +19,8 @@ QUIET = NodeId(3)  # the follower that lacks entries
 
 def accepts(engine: Paxos) -> list[Accept]:
     """Those with entries that leave for the quiet follower now."""
-    outgoing = [out for ready in drain(engine) for out in ready.messages if out.to == QUIET]
-    return [out.message for out in outgoing if isinstance(out.message, Accept) and out.message.entries]
+    outgoing = [(to, message) for ready in drain(engine) for to, message in ready.messages if to == QUIET]
+    return [message for to, message in outgoing if isinstance(message, Accept) and message.entries]
 
 
 def slots(found: list[Accept]) -> list[list[int]]:

@@ -66,7 +66,7 @@ def drain(engine: Engine, *, persist: bool = True) -> list[Ready]:
 
 def sent(readys: list[Ready], kind: type, *, after: bool = False) -> list[object]:
     outgoing = [out for ready in readys for out in (ready.messages_after if after else ready.messages)]
-    return [out.message for out in outgoing if isinstance(out.message, kind)]
+    return [message for to, message in outgoing if isinstance(message, kind)]
 
 
 def data(slot: int, ballot: int, payload: bytes = b"x", origin: int = 0) -> Entry:

@@ -167,10 +167,10 @@ def test_a_silent_follower_does_not_keep_the_next_from_being_supplied() -> None:
     for now in range(engine.now + 50, engine.now + 650, 50):  # node 2 is silent, node 3 answers, and its Accepts are lost
         engine.tick(now)
         engine.step(NodeId(3), INCARNATION, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
-        outgoing = [out for ready in drain(engine) for out in ready.messages if isinstance(out.message, Accept)]
+        outgoing = [(to, message) for ready in drain(engine) for to, message in ready.messages if isinstance(message, Accept)]
     engine.tick(engine.now + EngineLimits().retransmit_ms)
-    outgoing = [out for ready in drain(engine) for out in ready.messages if isinstance(out.message, Accept)]
-    assert [out.to for out in outgoing] == [3] and outgoing[0].message.entries == (noop(1, ballot),)
+    outgoing = [(to, message) for ready in drain(engine) for to, message in ready.messages if isinstance(message, Accept)]
+    assert [to for to, message in outgoing] == [3] and outgoing[0][1].entries == (noop(1, ballot),)
 
 
 # --- learning ------------------------------------------------------------------------------------------------------------
@@ -417,7 +417,7 @@ def test_what_a_follower_has_acknowledged_is_not_sent_again() -> None:
     engine.step(NodeId(3), INCARNATION, HeartbeatReply(ballot, Slot(0), Slot(0), 0))
     engine.tick(engine.now + EngineLimits().retransmit_ms)
     readys = drain(engine, persist=False)
-    assert [out.to for ready in readys for out in ready.messages if isinstance(out.message, Accept)] == [3]
+    assert [to for ready in readys for to, message in ready.messages if isinstance(message, Accept)] == [3]
 
 
 def test_open_slots_beyond_the_window_are_closed_as_it_moves_on() -> None:
@@ -442,7 +442,7 @@ def test_a_node_that_gave_entries_is_asked_for_more_until_it_offers_a_snapshot_i
     engine.step(NodeId(2), INCARNATION, Heartbeat(B2, Slot(9), 0))
 
     def asked() -> list[int]:
-        return [out.to for ready in drain(engine) for out in ready.messages if isinstance(out.message, Fetch)]
+        return [to for ready in drain(engine) for to, message in ready.messages if isinstance(message, Fetch)]
 
     assert asked() == [2]
     engine.step(NodeId(3), INCARNATION, Learn((noop(1, B2),), Slot(9)))

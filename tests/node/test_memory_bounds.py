@@ -103,7 +103,7 @@ class Bench:
 
     def add(self, *entries: Entry, say: Message | None = None, committed: tuple[Entry, ...] = ()) -> bool:
         self.number += 1
-        after = (Outgoing(NodeId(2), say),) if say is not None else ()
+        after = ((NodeId(2), say),) if say is not None else ()
         hard_state = STATE if entries else None
         ready = Ready(self.number, hard_state, entries, bool(entries), messages_after=after, committed=committed)
         self.persister.add(ready)
@@ -202,7 +202,7 @@ def test_readys_without_anything_to_write_do_not_pile_up_behind_a_disk_that_does
         bench.journal.done()
         bench.journal.done()
         assert bench.owner.released[-1] == bench.number and bench.owner.released == sorted(bench.owner.released)
-        reported = [outgoing.message for outgoing in bench.owner.said]
+        reported = [message for _, message in bench.owner.said]
         assert reported[-1] == Accepted(BALLOT, Slot(2), Slot(2), Slot(99)) and len(reported) == 5
         bench.task.cancel()
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.paxos.messages import Accepted, Promise
-from loggos.consensus.types import Entry, EntryKind, HardState, Membership, Outgoing, RestoredState
+from loggos.consensus.types import Entry, EntryKind, HardState, Membership, RestoredState
 from loggos.sim.checkers.history import Violation
 from loggos.sim.scenarios.acceptor_invariants import AcceptorChecker
 
@@ -36,7 +36,7 @@ def begun() -> tuple[AcceptorChecker, list[Violation]]:
 def test_a_promise_that_was_reported_must_come_back() -> None:
     witness, violations = begun()
     witness.stored(ONE, INCARNATION, [], HardState(HIGH, Slot(0)))
-    witness.sent(ONE, INCARNATION, [Outgoing(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))])
+    witness.sent(ONE, INCARNATION, [(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))])
     witness.started(ONE, restored(promised=HIGH))
     witness.started(ONE, restored(s1=HIGH))
     witness.started(ONE, restored(life=OTHER_INCARNATION))
@@ -47,8 +47,8 @@ def test_a_promise_that_was_reported_must_come_back() -> None:
 
 def test_a_promise_is_durable_when_it_is_reported_and_holds_from_then_on() -> None:
     witness, violations = begun()
-    promise = [Outgoing(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))]
-    vote = [Outgoing(TWO, Accepted(LOW, Slot(4), Slot(4), Slot(0)))]
+    promise = [(TWO, Promise(HIGH, Slot(1), (), Slot(0), Slot(0), Slot(1)))]
+    vote = [(TWO, Accepted(LOW, Slot(4), Slot(4), Slot(0)))]
     witness.sent(ONE, INCARNATION, vote)
     witness.stored(ONE, INCARNATION, [], HardState(HIGH, Slot(0)))
     witness.sent(ONE, INCARNATION, promise)
@@ -62,7 +62,7 @@ def test_a_promise_is_durable_when_it_is_reported_and_holds_from_then_on() -> No
 
 def test_an_entry_that_was_reported_must_come_back_at_its_ballot_or_above() -> None:
     witness, violations = begun()
-    witness.sent(ONE, INCARNATION, [Outgoing(TWO, Accepted(LOW, Slot(4), Slot(5), Slot(3)))])
+    witness.sent(ONE, INCARNATION, [(TWO, Accepted(LOW, Slot(4), Slot(5), Slot(3)))])
     witness.started(ONE, restored(s4=HIGH, s5=LOW))
     witness.started(ONE, restored(snapshot=4, s5=LOW))
     assert violations == []
@@ -72,7 +72,7 @@ def test_an_entry_that_was_reported_must_come_back_at_its_ballot_or_above() -> N
 
 def test_what_was_known_as_chosen_may_come_back_at_a_lower_ballot_but_not_be_missing() -> None:
     witness, violations = begun()
-    witness.sent(ONE, INCARNATION, [Outgoing(TWO, Accepted(HIGH, Slot(4), Slot(5), Slot(4)))])
+    witness.sent(ONE, INCARNATION, [(TWO, Accepted(HIGH, Slot(4), Slot(5), Slot(4)))])
     witness.started(ONE, restored(s4=LOW, s5=HIGH))
     assert violations == []
     witness.started(ONE, restored(s5=HIGH))
@@ -89,7 +89,7 @@ def test_a_voter_that_knew_it_as_chosen_holds_a_choice_at_whatever_ballot() -> N
     witness, violations = begun()
     witness.started(TWO, restored())
     witness.stored(ONE, INCARNATION, [entry(1, HIGH)])
-    witness.sent(TWO, INCARNATION, [Outgoing(ONE, Accepted(HIGH, Slot(1), Slot(1), Slot(1)))])
+    witness.sent(TWO, INCARNATION, [(ONE, Accepted(HIGH, Slot(1), Slot(1), Slot(1)))])
     witness.chosen(ONE, HIGH, Slot(1), BOTH, 2)
     assert violations == []
 
@@ -109,7 +109,7 @@ def test_a_choice_needs_the_votes_of_a_quorum() -> None:
     witness.started(TWO, restored())
     witness.stored(ONE, INCARNATION, [entry(1, LOW), entry(2, LOW)])
     witness.stored(TWO, INCARNATION, [entry(1, LOW), entry(2, LOW)])
-    witness.sent(TWO, INCARNATION, [Outgoing(ONE, Accepted(LOW, Slot(1), Slot(1), Slot(0)))])
+    witness.sent(TWO, INCARNATION, [(ONE, Accepted(LOW, Slot(1), Slot(1), Slot(0)))])
     witness.chosen(ONE, LOW, Slot(1), BOTH, 2)
     assert violations == []
     witness.chosen(ONE, LOW, Slot(2), BOTH, 2)
@@ -125,7 +125,7 @@ def test_a_new_leader_proposes_what_was_accepted_at_the_highest_ballot() -> None
         witness.stored(node, INCARNATION, [held])
     third = Ballot(769)
     witness.stored(TWO, INCARNATION, [], HardState(third, Slot(0)))
-    witness.sent(TWO, INCARNATION, [Outgoing(ONE, Promise(third, Slot(1), (late,), Slot(0), Slot(0), Slot(1)))])
+    witness.sent(TWO, INCARNATION, [(ONE, Promise(third, Slot(1), (late,), Slot(0), Slot(0), Slot(1)))])
     witness.proposed_in_open_slot(ONE, late._replace(ballot=third), BOTH, 2)
     witness.proposed_in_open_slot(ONE, entry(2, third), BOTH, 2)
     assert violations == []

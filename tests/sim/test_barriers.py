@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from loggos.base.ids import Ballot, Index, NodeId, Slot
 from loggos.consensus.paxos.messages import HeartbeatReply
-from loggos.consensus.types import Outgoing
 from loggos.sim.checkers.history import Violation
 from loggos.sim.scenarios.read_barrier_invariants import ReadBarrierChecker
 
 ONE, TWO = NodeId(1), NodeId(2)
-ANSWER = [Outgoing(ONE, HeartbeatReply(Ballot(257), Slot(0), Slot(0), 1))]
+ANSWER = [(ONE, HeartbeatReply(Ballot(257), Slot(0), Slot(0), 1))]
 
 
 def test_a_grant_covers_what_was_delivered_anywhere_before_the_question() -> None:

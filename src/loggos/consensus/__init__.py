@@ -20,7 +20,7 @@ The driver's duties for every Ready, in order:
 5. For each node in `send_snapshot`, stream a snapshot whose slot is at least the engine's first held slot minus 1, and report the
    result with `snapshot_sent`. Do not `compact` beyond that slot meanwhile. A snapshot must store `applied_state()`.
 6. After a received snapshot is durable and installed, call `snapshot_installed`.
-7. Call `ready` again until it returns None. Call `tick` every 10 ms, or after `idle_ms` if that is longer.
+7. Call `ready` again while `has_ready`, until it returns None. Call `tick` every 10 ms, or after `idle_ms` if that is longer.
 8. If persisting fails, stop the node. Never retry.
 9. Messages from an earlier incarnation of a peer may still arrive, so pass `step` the incarnation from the handshake.
    If `step` raises PeerError, close that connection; the engine remains usable.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 from loggos.base.ids import NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.engine import Engine, EngineLimits, Random
@@ -27,6 +27,13 @@ Lead = TypeVar("Lead")  # the state that an engine keeps while it leads
 StatusKey = tuple[Role, NodeId, bool, Ballot, bool]  # role, leader, settled, ballot, is_reachable
 
 
+class Peer(Protocol):
+    """The part of a leader's record of a follower that both engines share."""
+
+    contact_ms: int
+    has_waiters: bool
+
+
 def with_waiters(message: Any) -> Any:
     """Return `message`, with the flag `has_waiters` set if it has one."""
     return message._replace(has_waiters=True) if "has_waiters" in message._fields else message
@@ -34,6 +41,8 @@ def with_waiters(message: Any) -> Any:
 
 class EngineBase(Engine, Generic[Lead]):
     """The part of an engine that does not depend on how it agrees on entries."""
+
+    handlers: ClassVar[dict[type, str]]  # the name of the method for each type of message
 
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
@@ -61,37 +70,60 @@ class EngineBase(Engine, Generic[Lead]):
         self.disk_ms = 0  # a decaying maximum of this node's recent write times
         self.messages: list[Outgoing] = []
         self.messages_after: list[Outgoing] = []
-        self.unsaved: list[Entry] = []
         self.must_sync = False
         self.has_waiters = True  # clients on this node are waiting for chosen entries
-        self.has_backpressure = False  # the disk's backlog is at its limit
+        self.may_store = True  # False while the disk's backlog is full; entries that are skipped are sent or fetched again later
         self.is_apply_paused = False  # the state machine accepts no entries
         self.prefers_others = False
         self.successor = NO_NODE
         self.snapshots_wanted: list[NodeId] = []
         self.reads_done: list[tuple[int, Slot]] = []
         self.reported_status: StatusKey | None = None
+        self.has_status_changed = True  # since it was last reported; see `note_status`
         self.admissions: dict[NodeId, Incarnation] = {}  # voters that came back empty, as reported by the driver
         self.lead: Lead | None = None
+        self.quorum_check_ms = now_ms  # a leader keeps its quorum until then, unless a voter or the timeout changes
+
+    def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
+        """Handle a consensus message from a peer. If this raises PeerError, close that peer's connection.
+
+        `incarnation` is the id of the peer's data directory, from the handshake of its connection. The sender need not be a
+        known member: it may have joined in an entry that this node lacks, or have left without knowing it (safety rules 40, 41).
+        """
+        if sender != self.node:
+            getattr(self, self.handlers[type(message)])(sender, incarnation, message)
 
     # --- effects ----------------------------------------------------------------------------------------------------------------
 
     def send(self, to: NodeId, message: Message) -> None:
         """Queue a consensus message for the node `to`. It may be sent at once, without waiting for pending disk writes."""
-        self.messages.append(Outgoing(to, message))
+        self.messages.append((to, message))
 
     def send_after(self, to: NodeId, message: Message) -> None:
         """Queue a message that may be sent only after everything that this node has stored so far is durable."""
-        self.messages_after.append(Outgoing(to, message))
+        self.messages_after.append((to, message))
 
     def broadcast(self, to: Iterable[NodeId], message: Message) -> None:
         """Queue the same message for several nodes."""
         for node in to:
-            self.messages.append(Outgoing(node, message))
+            self.messages.append((node, message))
+
+    def deliver(self, entries: Mapping[int, Entry], chosen: Slot) -> tuple[Entry, ...]:
+        """Return the next of the log's `entries` up to `chosen` for the state machine: at least one, and up to a size limit."""
+        found: list[Entry] = []
+        size = 0
+        while self.delivered < chosen and not self.is_apply_paused:
+            entry = entries[self.delivered + 1]
+            size += len(entry.payload)
+            if found and size > self.bounds.entries_bytes:
+                break
+            self.delivered = entry.slot
+            found.append(self.deliver_one(entry))
+        return tuple(found)
 
     def make_ready(self, hard_state: HardState | None, entries: tuple[Entry, ...], committed: tuple[Entry, ...]) -> Ready | None:
         """Return a Ready with these writes and commits and all queued effects, or None if it would be empty."""
-        status = self.changed_status()
+        status = self.report_status() if self.has_status_changed else None
         outbox = self.messages or self.messages_after or self.reads_done or self.snapshots_wanted
         if not (entries or hard_state or outbox or committed or status):
             return None
@@ -115,18 +147,26 @@ class EngineBase(Engine, Generic[Lead]):
         self.must_sync = False
         return ready
 
-    def changed_status(self) -> Status | None:
-        """Return the status if it has changed since it was last reported, otherwise None."""
-        status_key = self.status_key()
-        if status_key == self.reported_status:
-            return None
-        self.reported_status = status_key
+    def status_key(self) -> StatusKey:
+        """Return the part of the status whose changes are reported, which is all but the log positions."""
+        status = self.status()
+        return status.role, status.leader, status.settled, status.ballot, status.is_reachable
+
+    def note_status(self) -> None:
+        """Have the next Ready report the status if it has changed. Call this after changing anything that `status_key` reads."""
+        self.has_status_changed = self.status_key() != self.reported_status
+
+    def report_status(self) -> Status:
+        """Return the status, and remember it as reported."""
+        self.reported_status = self.status_key()
+        self.has_status_changed = False
         return self.status()
 
     def applied(self, slot: Slot) -> None:
         """Record that the state machine has applied everything up to `slot`."""
         assert slot <= self.delivered, (slot, self.delivered)
-        self.applied_slot = max(self.applied_slot, slot)
+        if slot > self.applied_slot:
+            self.applied_slot = slot
         while self.applied_states and self.applied_states[0].slot <= slot:
             self.last_applied_state = self.applied_states.popleft()
 
@@ -162,6 +202,7 @@ class EngineBase(Engine, Generic[Lead]):
         elif self.is_reachable and self.now - self.unreachable_since_ms >= self.bounds.unreachable_grace_ms:
             self.is_reachable = False
             self.fail_read_requests()
+        self.note_status()
 
     def lose_leader(self) -> None:
         """Forget the current leader, and fail the linearizable read requests that were sent to it."""
@@ -177,7 +218,7 @@ class EngineBase(Engine, Generic[Lead]):
         arrive after a forwarded client write and make the leader think that no client is waiting.
         """
         if on and not self.has_waiters:
-            self.messages = [Outgoing(to, with_waiters(message)) for to, message in self.messages]
+            self.messages = [(to, with_waiters(message)) for to, message in self.messages]
         self.has_waiters = on
 
     def set_successor(self, node: NodeId) -> None:
@@ -200,25 +241,35 @@ class EngineBase(Engine, Generic[Lead]):
         jitter_ms = self.election_timeout_ms - self.bounds.election_timeout_ms
         self.bounds = self.local_bounds.at_distance(round_trip_ms)
         self.election_timeout_ms = self.bounds.election_timeout_ms + min(jitter_ms, self.bounds.election_jitter_ms)
+        self.quorum_check_ms = self.now
 
     def peer_active(self, node: NodeId) -> None:
-        """Restart the election timer if this peer is the leader."""
+        """Keep the leader, or a responsive follower, from timing out while its messages wait behind a large one."""
         if node == self.leader:
             self.leader_contact_ms = self.now
             self.election_due_ms = self.now + self.election_timeout_ms
+        elif (peer := self.progress_of(node)) is not None and self.is_recently_active(peer):
+            peer.contact_ms = self.now
+
+    def peer_has_waiters(self, node: NodeId) -> None:
+        """Record that clients on a follower are waiting for commits, so that each commit is announced to it at once."""
+        if (peer := self.progress_of(node)) is not None:
+            peer.has_waiters = True
+
+    def is_recently_active(self, peer: Peer) -> bool:
+        """Return whether the follower has replied within the election timeout."""
+        return self.now - peer.contact_ms < self.bounds.election_timeout_ms
+
+    def next_timeout_ms(self, peers: Iterable[Peer]) -> int:
+        """Return the earliest time at which one of the responsive followers can time out."""
+        contacts_ms = [peer.contact_ms for peer in peers if self.is_recently_active(peer)]
+        return min(contacts_ms, default=self.now) + self.bounds.election_timeout_ms
 
     # --- the disk ---------------------------------------------------------------------------------------------------------------
 
     def set_backpressure(self, on: bool) -> None:
         """Set whether too many writes are waiting for the disk. If so, this node stores and proposes no log entries."""
-        self.has_backpressure = on
-
-    def may_store(self) -> bool:
-        """Return whether this node may add log entries, which it may not while too many writes are waiting for its disk.
-
-        Entries that it skips meanwhile are retransmitted or fetched later.
-        """
-        return not self.has_backpressure
+        self.may_store = not on
 
     def disk_allowance_ms(self) -> int:
         """Return how long a candidate may need for the disk writes of an election: first its own, then those of the other voters.
@@ -277,8 +328,12 @@ class EngineBase(Engine, Generic[Lead]):
     # --- hooks ------------------------------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def status_key(self) -> StatusKey:
-        """Return the values that are compared to detect a change of status."""
+    def deliver_one(self, entry: Entry) -> Entry:
+        """Return a chosen entry as the state machine must see it, and apply any membership change in it."""
+
+    @abstractmethod
+    def progress_of(self, node: NodeId) -> Peer | None:
+        """Return this leader's record of a follower, or None."""
 
     @abstractmethod
     def has_lost_data(self, node: NodeId) -> bool:

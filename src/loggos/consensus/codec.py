@@ -16,14 +16,13 @@ from typing import Any, Final, NamedTuple
 
 from loggos.base.errors import PeerError
 from loggos.base.ids import NODE_ID_MAX, Incarnation, NodeId, Slot
-from loggos.consensus.types import Entry, EntryKind, Membership, Message, ReadIndex, ReadIndexReply, Rejoin, Voter
+from loggos.consensus.types import DATA, NOOP, Entry, EntryKind, Membership, Message, ReadIndex, ReadIndexReply, Rejoin, Voter
 
 Buffers = list[bytes]
 
 ENTRY_HEADER: Final = struct.Struct(">qqqBI")
 _COUNT: Final = struct.Struct(">I")
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
-_NOOP: Final = int(EntryKind.NOOP)
 _new_tuple: Final = tuple.__new__  # saves the Python-level call of a NamedTuple's constructor
 _REJOIN: Final = struct.Struct(">BQ")
 _MEMBERSHIP: Final = struct.Struct(">BBB")
@@ -46,7 +45,7 @@ def decode_entry(view: bytes | memoryview, offset: int) -> tuple[Entry, int]:
     end = body + size
     if end > len(view):
         raise PeerError(f"truncated entry: {size} bytes expected, {len(view) - body} present")
-    if slot <= 0 or origin <= 0 or ballot < 0 or kind not in _KINDS or (size and kind == _NOOP):
+    if slot <= 0 or origin <= 0 or ballot < 0 or kind not in _KINDS or (size and kind == NOOP):
         raise PeerError("entry with invalid fields")
     return _new_tuple(Entry, (slot, ballot, origin, _KINDS[kind], bytes(view[body:end]))), end
 
@@ -178,7 +177,7 @@ def decode_change(payload: bytes) -> tuple[Membership, bytes]:
 
 def batch_of(entry: Entry) -> bytes:
     """Return the batch of commands that the state machines apply for a chosen log entry, or b"" if it has none."""
-    if entry.kind is EntryKind.DATA:
+    if entry.kind is DATA:
         return entry.payload
     return decode_change(entry.payload)[1] if is_change(entry.payload) else b""
 

@@ -116,11 +116,14 @@ class Engine(ABC):
 
     @abstractmethod
     def ready(self) -> Ready | None:
-        """Return the work that the driver must do next."""
+        """Return the work that the driver must do next, or None. `has_ready` is the cheaper way to learn that there is none."""
 
     @abstractmethod
     def persisted(self, number: int) -> None:
-        """Record that the Ready `number` and all earlier ones are durable."""
+        """Record that the Ready `number` and all earlier ones are durable.
+
+        The driver may omit this for a Ready without `hard_state`, `entries` and `messages_after`, because nothing waits for it.
+        """
 
     @abstractmethod
     def applied(self, slot: Slot) -> None:

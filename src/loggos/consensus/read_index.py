@@ -15,6 +15,8 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import deque
 
+import msgspec
+
 from loggos.base.ids import NO_NODE, Incarnation, NodeId, Slot
 from loggos.consensus.base import EngineBase, Lead
 from loggos.consensus.engine import EngineLimits, Random
@@ -24,16 +26,13 @@ REFUSED = Slot(-1)
 ReadRequest = tuple[NodeId, int]  # the requesting node and its context
 
 
-class ReadRound:
+class ReadRound(msgspec.Struct, frozen=True):
     """One heartbeat exchange that confirms leadership with a quorum, and the linearizable read requests that wait for it."""
 
-    __slots__ = ("requests", "number", "slot", "started_ms")
-
-    def __init__(self, number: int, slot: Slot, requests: list[ReadRequest], started_ms: int) -> None:
-        self.number = number
-        self.slot = slot
-        self.requests = requests
-        self.started_ms = started_ms
+    number: int
+    slot: Slot
+    requests: list[ReadRequest]
+    started_ms: int
 
 
 class ReadBarriers(EngineBase[Lead]):
@@ -103,10 +102,12 @@ class ReadBarriers(EngineBase[Lead]):
             else:
                 self.send(requester, ReadIndexReply(context, slot))
 
+    def can_start_round(self) -> bool:
+        """Return whether this node can start a round of heartbeats for the read barriers that are waiting."""
+        return self.lead is not None and self.may_serve_reads(self.lead) and len(self.rounds) < self.bounds.read_rounds
+
     def start_round(self, lead: Lead) -> None:
         """Send a heartbeat at once to confirm leadership with a quorum, on behalf of all queued linearizable read requests."""
-        if not self.waiting or not self.may_serve_reads(lead) or len(self.rounds) >= self.bounds.read_rounds:
-            return
         self.round_number += 1
         self.rounds.append(ReadRound(self.round_number, self.last_acknowledgeable_slot(lead), self.waiting, self.now))
         self.waiting = []

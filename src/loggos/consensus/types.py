@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 
@@ -19,6 +21,12 @@ class EntryKind(IntEnum):
     NOOP = 0  # fills a gap or opens a leader's term; the payload is empty
     DATA = 1  # one batch of commands, opaque
     CONFIG = 2  # a membership change: an encoded Rejoin, or a whole Membership (codec.py)
+
+
+# These are needed for every entry, and enum lookups are slow.
+NOOP: Final = EntryKind.NOOP
+DATA: Final = EntryKind.DATA
+CONFIG: Final = EntryKind.CONFIG
 
 
 class Entry(NamedTuple):
@@ -104,13 +112,7 @@ class ReadIndexReply(NamedTuple):
 
 
 Message = tuple[Any, ...]  # a named tuple; each engine defines its own in its messages.py
-
-
-class Outgoing(NamedTuple):
-    """A consensus message that is waiting to be sent, and the id of the node that it is for."""
-
-    to: NodeId
-    message: Message
+Outgoing = tuple[NodeId, Message]  # a message that is waiting to be sent, after the id of the node that it is for
 
 
 class Role(IntEnum):
@@ -136,7 +138,7 @@ class Status(NamedTuple):
     is_reachable: bool = True  # False if the leader receives nothing from this node, or if applying is paused
 
 
-class Ready(NamedTuple):
+class Ready(msgspec.Struct, frozen=True):
     """The I/O that a consensus engine asks its caller to do next, as in etcd's Raft: what to write, send and apply.
 
     The package docstring lists the caller's duties.

@@ -24,7 +24,6 @@ from loggos.consensus.paxos.engine import Paxos
 from loggos.consensus.paxos.leader import Leadership, PeerProgress
 from loggos.consensus.paxos.log import SlotLog
 from loggos.consensus.paxos.messages import Accept, Accepted, Learn, Prepare, Promise
-from loggos.consensus.read_index import ReadRound
 from loggos.consensus.types import Entry, EntryKind, Message, Rejoin, RestoredState, Role
 from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
 from tests.consensus.explore.model import Model, Voters, check_majority, disks_of
@@ -45,8 +44,15 @@ def lead_key(lead: Leadership | None, announces: bool) -> Any:
         return None
     votes = tuple(sorted(lead.votes.items()))
     reported = tuple((node, peer.voted, peer.leader_vote_sent) for node, peer in lead.peers.items() if announces)
-    return lead.ballot, lead.next, lead.highest_accepted, lead.opening_slot, votes, lead.voted, reported, campaign_key(
-        lead.campaign
+    return (
+        lead.ballot,
+        lead.next,
+        lead.highest_accepted,
+        lead.opening_slot,
+        votes,
+        lead.voted,
+        reported,
+        campaign_key(lead.campaign),
     )
 
 
@@ -62,7 +68,7 @@ def holds(disk: RestoredState, slot: Slot, ballot: Ballot) -> bool:
 class PaxosModel(Model):
     """The model of Multi-Paxos."""
 
-    mutable = frozenset({dict, list, deque, SlotLog, Campaign, VoterPromise, Leadership, DiskLag, PeerProgress, ReadRound})
+    mutable = frozenset({dict, list, deque, SlotLog, Campaign, VoterPromise, Leadership, DiskLag, PeerProgress})
 
     def __init__(self, instance: Instance, first_voters: Iterable[int], *, has_changes: bool) -> None:
         super().__init__(instance, first_voters, has_changes=has_changes)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from msgspec.structs import replace
+
 from loggos.base.ids import NODE_BITS, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.raft.engine import Raft
 from loggos.consensus.raft.log import Term
@@ -21,7 +23,7 @@ class VoteNotPersisted(Raft):
         ready = super().ready()
         if ready is None or ready.hard_state is None:
             return ready
-        return ready._replace(hard_state=ready.hard_state._replace(promised=Ballot(self.term << NODE_BITS)))
+        return replace(ready, hard_state=ready.hard_state._replace(promised=Ballot(self.term << NODE_BITS)))
 
 
 class VoteBeforeDisk(Raft):

@@ -75,6 +75,7 @@ class Acceptor(Core):
         assert ballot > self.promised, (ballot, self.promised)
         self.promised = ballot
         self.save_promise()
+        self.note_status()
 
     def send_promise(self, to: NodeId, ballot: Ballot, first: Slot) -> None:
         """Once this node's pending writes are durable, send a Promise with every entry that it accepted from slot `first` on.
@@ -101,38 +102,31 @@ class Acceptor(Core):
 
     def on_accept(self, sender: NodeId, incarnation: Incarnation, message: Accept) -> None:
         """Accept the leader's entries and advance to its chosen prefix, or reject an outdated ballot with a Nack."""
-        check_owner(sender, message.ballot)
-        if not self.may_accept(message.ballot):
-            self.nack(sender, message.ballot)
+        if not self.accept_leader(sender, message.ballot):
             return
-        self.follow(sender, message.ballot)
         if message.entries:
             self.accept_entries(sender, message.ballot, message.entries)
         self.learn_upto(sender, message.ballot, message.chosen)
-
-    def may_accept(self, ballot: Ballot) -> bool:
-        """Return whether `ballot` is at least the highest ballot that this node has promised."""
-        return ballot >= self.promised
 
     def accept_entries(self, sender: NodeId, ballot: Ballot, entries: tuple[Entry, ...]) -> None:
         """Accept entries for consecutive slots, and acknowledge them once they are durable."""
         log = self.log
         window_end = log.chosen + self.bounds.window_slots
-        last = 0
+        last = NO_SLOT
         for entry in entries:
             if entry.slot > window_end:
                 break
-            if entry.slot > log.chosen and self.is_new_entry(log.get(entry.slot), entry):
-                if not self.may_store():
+            if entry.slot > log.chosen and self.is_new_entry(log.entries.get(entry.slot), entry):
+                if not self.may_store:
                     break
-                self.store(entry)
+                log.put(entry)
                 self.must_sync = True
             last = entry.slot
         if last:
             if entries[0].slot <= max(self.last_vote, log.chosen) + 1:
-                self.last_vote = Slot(last)
+                self.last_vote = last
             self.save_promise()
-            self.send_after(sender, Accepted(ballot, entries[0].slot, Slot(last), log.chosen))
+            self.send_after(sender, Accepted(ballot, entries[0].slot, last, log.chosen))
 
     def is_new_entry(self, held: Entry | None, entry: Entry) -> bool:
         """Return whether `entry` must be stored: its slot is empty (`held` is None), or holds an entry of a lower ballot."""
@@ -144,23 +138,33 @@ class Acceptor(Core):
 
     # --- following a leader -----------------------------------------------------------------------------------------------------
 
-    def follow(self, leader: NodeId, ballot: Ballot) -> None:
-        """Treat `leader` as the current leader after a message at its `ballot`, and restart the election timer."""
-        assert ballot >= self.promised, (ballot, self.promised)
-        if ballot != self.leader_ballot or leader != self.leader:
-            self.abandon_ballot()
-            self.lose_leader()
-            self.leader = leader
-            self.leader_ballot = ballot
-            self.last_vote = NO_SLOT
-            self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
-            self.election_timeout_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
-            self.granted_until_ms = self.now  # the favored candidate has won or no longer matters
-            self.reset_for_new_leader()
-        # This promise is in memory only. No message relies on it before `save_promise` has had it persisted.
-        self.promised = ballot
+    def accept_leader(self, sender: NodeId, ballot: Ballot) -> bool:
+        """Follow the sender, restart the election timer and return True, unless its `ballot` is outdated and gets a Nack."""
+        is_followed = sender == self.leader and ballot == self.leader_ballot == self.promised
+        if not is_followed:
+            check_owner(sender, ballot)
+            if not self.may_promise(ballot):
+                self.nack(sender, ballot)
+                return False
+            self.follow(sender, ballot)
         self.leader_contact_ms = self.now
         self.election_due_ms = self.now + self.election_timeout_ms
+        return True
+
+    def follow(self, leader: NodeId, ballot: Ballot) -> None:
+        """Begin to treat `leader` as the current leader, after the first message at its `ballot`."""
+        assert ballot >= self.promised, (ballot, self.promised)
+        self.abandon_ballot()
+        self.lose_leader()
+        self.leader = leader
+        # This promise is in memory only. No message relies on it before `save_promise` has had it persisted.
+        self.leader_ballot = self.promised = ballot
+        self.last_vote = NO_SLOT
+        self.role = Role.FOLLOWER if self.may_vote() else Role.LEARNER
+        self.election_timeout_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
+        self.granted_until_ms = self.now  # the favored candidate has won or no longer matters
+        self.reset_for_new_leader()
+        self.note_status()
 
     # --- hooks ---------------------------------------------------------------------------------------------------------------
 

@@ -15,7 +15,7 @@ from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slo
 from loggos.consensus.engine import EngineLimits, Random
 from loggos.consensus.paxos.log import SlotLog
 from loggos.consensus.read_index import ReadBarriers
-from loggos.consensus.types import Entry, HardState, Membership, RestoredState, Role
+from loggos.consensus.types import HardState, Membership, RestoredState, Role
 
 if TYPE_CHECKING:
     from loggos.consensus.paxos.leader import Leadership  # noqa: F401 (named in the base class of Core)
@@ -48,6 +48,7 @@ class Core(ReadBarriers["Leadership"]):
         for entry in restored.entries:
             if entry.slot > restored.snapshot_slot:
                 self.log.put(entry)
+        self.log.unsaved.clear()
         while self.log.chosen < restored.hard_state.chosen and self.log.get(self.log.chosen + 1) is not None:
             self.log.choose_next()
         # Accepting at a ballot implies promising it, even if the hard state was not saved.
@@ -76,6 +77,7 @@ class Core(ReadBarriers["Leadership"]):
         voters = sorted(self.membership.voters)
         self.voter_bit = {node: 1 << node for node in voters}  # by id, because positions shift when the voters change
         self.quorum = self.membership.quorum
+        self.quorum_check_ms = self.now
         self.other_voters = [node for node in voters if node != self.node]
         self.followers = [node for node in sorted({*voters, *self.membership.learners}) if node != self.node]
 
@@ -124,12 +126,6 @@ class Core(ReadBarriers["Leadership"]):
             self.own_vote_changed()
 
     # --- effects ----------------------------------------------------------------------------------------------------------------
-
-    def store(self, entry: Entry) -> None:
-        """Add an entry to the log in memory, and queue it for the next disk write."""
-        self.log.put(entry)
-        self.unsaved.append(entry)
-        self.see_ballot(entry.ballot)
 
     def save_promise(self) -> None:
         """Include the promised ballot in the next disk write, if it has changed since it was last saved."""

@@ -71,13 +71,11 @@ class Election(Learner):
 
     # --- when to campaign -------------------------------------------------------------------------------------------------------
 
-    def tick_election(self) -> None:
-        """If the election timeout has expired, start a leader election with a pre-vote, as in Raft.
+    def on_election_timeout(self) -> None:
+        """Start a leader election with a pre-vote, as in Raft.
 
         If this node is already in Paxos phase 1 and enough voters still respond for it to win, it resends its Prepare instead.
         """
-        if self.now < self.election_due_ms:
-            return
         if not self.may_campaign():
             self.lose_leader()  # so that this node's clients move elsewhere
             return
@@ -147,6 +145,7 @@ class Election(Learner):
         assert not self.is_leading()
         self.lose_leader()
         self.role = Role.CANDIDATE
+        self.note_status()
         campaign = self.campaign = Campaign(self.next_ballot())
         self.election_due_ms = self.now + self.bounds.pre_vote_retry_ms + self.random(self.bounds.pre_vote_retry_ms)
         self.broadcast(self.other_voters, PreVote(campaign.ballot, self.log.chosen))
@@ -353,6 +352,7 @@ class Election(Learner):
             self.abandon_ballot()
             self.lose_leader()
             self.role = Role.LEARNER
+        self.note_status()
         self.election_due_ms = self.now + self.election_timeout_ms
 
     def own_ballot(self) -> Ballot:

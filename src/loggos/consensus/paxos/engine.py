@@ -9,47 +9,31 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, Incarnation, NodeId, Slot
-from loggos.consensus.base import StatusKey
+from loggos.base.ids import NO_BALLOT, NO_NODE, Ballot, NodeId, Slot
 from loggos.consensus.codec import batch_of
+from loggos.consensus.paxos import messages
 from loggos.consensus.paxos.acceptor import NO_SLOT
 from loggos.consensus.paxos.core import PendingWrite
 from loggos.consensus.paxos.leader import Leadership
-from loggos.consensus.paxos.messages import (
-    CODEC,
-    Accept,
-    Accepted,
-    Fetch,
-    Heartbeat,
-    HeartbeatReply,
-    Learn,
-    Nack,
-    Prepare,
-    PreVote,
-    PreVoteReply,
-    Promise,
-    Resign,
-    SnapshotOffer,
-)
 from loggos.consensus.paxos.reconfiguration import Reconfiguration
-from loggos.consensus.types import Entry, EntryKind, HardState, Message, ReadIndex, ReadIndexReply, Ready, Status
+from loggos.consensus.types import Entry, EntryKind, HardState, ReadIndex, ReadIndexReply, Ready, Status
 
 HANDLERS: Final[dict[type, str]] = {
-    PreVote: "on_pre_vote",
-    PreVoteReply: "on_pre_vote_reply",
-    Prepare: "on_prepare",
-    Promise: "on_promise",
-    Accept: "on_accept",
-    Accepted: "on_accepted",
-    Nack: "on_nack",
-    Heartbeat: "on_heartbeat",
-    HeartbeatReply: "on_heartbeat_reply",
-    Fetch: "on_fetch",
-    Learn: "on_learn",
+    messages.PreVote: "on_pre_vote",
+    messages.PreVoteReply: "on_pre_vote_reply",
+    messages.Prepare: "on_prepare",
+    messages.Promise: "on_promise",
+    messages.Accept: "on_accept",
+    messages.Accepted: "on_accepted",
+    messages.Nack: "on_nack",
+    messages.Heartbeat: "on_heartbeat",
+    messages.HeartbeatReply: "on_heartbeat_reply",
+    messages.Fetch: "on_fetch",
+    messages.Learn: "on_learn",
     ReadIndex: "on_read_index",
     ReadIndexReply: "on_read_index_reply",
-    SnapshotOffer: "on_snapshot_offer",
-    Resign: "on_resign",
+    messages.SnapshotOffer: "on_snapshot_offer",
+    messages.Resign: "on_resign",
 }
 
 
@@ -59,28 +43,22 @@ class Paxos(Reconfiguration):
     Create it with the state found on disk, the monotonic time, and a function `random(n)` that returns an integer below n.
     """
 
-    codec = CODEC
+    codec = messages.CODEC
+    handlers = HANDLERS
 
     # --- events --------------------------------------------------------------------------------------------------------------
-
-    def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
-        """Handle a consensus message from a peer. If this raises PeerError, close that peer's connection.
-
-        `incarnation` is the id of the peer's data directory, from the handshake of its connection. The sender need not be a
-        known member: it may have joined in an entry that this node lacks, or have left without knowing it (safety rules 40, 41).
-        """
-        if sender != self.node:
-            getattr(self, HANDLERS[type(message)])(sender, incarnation, message)
 
     def tick(self, now_ms: int) -> None:
         """Advance to the monotonic time `now_ms`, and run the timers that are due."""
         self.now = max(self.now, now_ms)
         if self.lead is not None:
             self.tick_leader(self.lead)
-        else:
-            self.tick_election()
-        self.tick_fetch()
-        self.tick_reads()
+        elif self.now >= self.election_due_ms:
+            self.on_election_timeout()
+        if self.fetch_from != NO_NODE:
+            self.tick_fetch()
+        if self.asked or self.waiting or self.rounds:
+            self.tick_reads()
 
     def idle_ms(self) -> int:
         """Return how long the caller may wait before the next `tick` if no event arrives.
@@ -111,15 +89,18 @@ class Paxos(Reconfiguration):
             self.disk_ms = max(self.now - write.since_ms, self.disk_ms * 3 // 4)
             if write.sent_promise == self.waiting_promise:
                 self.waiting_promise = NO_BALLOT
-            self.durable_chosen = max(self.durable_chosen, write.chosen)
+            if write.chosen > self.durable_chosen:
+                self.durable_chosen = write.chosen
             if write.promise != NO_BALLOT:
                 self.own_promise_durable(write.promise)
             if write.votes is not None:
                 self.own_votes_durable(write.ballot, *write.votes)
             if write.held:
                 self.own_held_durable(write.ballot, write.held)
-        if not self.pending_writes and not self.unsaved:
+        if not self.pending_writes and not self.log.unsaved:
             self.durable_chosen = self.log.chosen  # no entries are being written, so the chosen prefix may be saved
+        if self.saved.chosen < self.config_slot:
+            self.save_config()
 
     # --- effects -------------------------------------------------------------------------------------------------------------
 
@@ -129,30 +110,38 @@ class Paxos(Reconfiguration):
         return bool(
             self.messages
             or self.messages_after
-            or self.unsaved
+            or self.log.unsaved
             or (self.delivered != self.log.chosen and not self.is_apply_paused)
             or self.reads_done
             or self.snapshots_wanted
             or (lead is not None and (lead.unsent or lead.announced < self.log.chosen or lead.campaign is not None))
-            or self.waiting
+            or (self.waiting and self.can_start_round())
             or self.must_save
-            or self.must_save_config()
-            or self.status_key() != self.reported_status
+            or self.has_status_changed
         )
 
     def ready(self) -> Ready | None:
         """Return the caller's next I/O work (entries to write, messages to send, entries to apply), or None if there is none."""
-        if not self.has_ready():
-            return None
-        committed = self.deliver()
+        log = self.log
+        committed = self.deliver(log.entries, log.chosen) if self.delivered < log.chosen else ()
         lead = self.lead
         if lead is not None:
-            self.flush_leader(lead)
-            self.start_round(lead)
-        hard_state, entries = self.take_unsaved()
+            if lead.campaign is not None:
+                self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
+            if lead.unsent:
+                self.replicate(lead)
+            elif lead.announced < log.chosen:
+                self.announce(lead)
+            if self.waiting and self.can_start_round():
+                self.start_round(lead)
+        if not self.pending_writes and not log.unsaved:
+            self.durable_chosen = log.chosen  # no entries are being written
+        if self.saved.chosen < self.config_slot:
+            self.save_config()
+        hard_state, entries = self.take_unsaved() if log.unsaved or self.must_save else (None, ())
         ready = self.make_ready(hard_state, entries, committed)
-        if ready is not None:
-            self.record_pending_write(bool(entries))
+        if entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
+            self.record_pending_write()
         return ready
 
     def take_unsaved(self) -> tuple[HardState | None, tuple[Entry, ...]]:
@@ -161,60 +150,39 @@ class Paxos(Reconfiguration):
         The stored chosen prefix is only a hint, so it is saved only along with another write. It covers only entries that are
         known to be durable, because a crash may keep that part of a write and lose its entries.
         """
-        entries = tuple(self.unsaved)
-        hard_state = None
-        if not self.pending_writes and not entries:
-            self.durable_chosen = self.log.chosen  # no entries are being written
-        if self.must_save_config():
-            self.must_save = self.must_sync = True
-        if entries or self.must_save:
-            hard_state = HardState(self.promised, self.durable_chosen)
-            if hard_state == self.saved:
-                hard_state = None
-            else:
-                self.saved = hard_state
-        self.unsaved = []
+        entries = tuple(self.log.unsaved)
+        self.log.unsaved.clear()
         self.must_save = False
-        return hard_state, entries
+        if self.saved == (self.promised, self.durable_chosen):
+            return None, entries
+        self.saved = HardState(self.promised, self.durable_chosen)
+        return self.saved, entries
 
-    def must_save_config(self) -> bool:
-        """Return whether the commit index must be written to disk at once, because a membership change has been committed.
+    def save_config(self) -> None:
+        """After a membership change has been committed, write the commit index to disk as soon as its entries are durable.
 
         Otherwise, after a crash of all nodes, a voter that this change readmitted after data loss would not know that it may
         vote, and losing one more voter would leave no quorum.
         """
-        return self.saved.chosen < self.config_slot <= self.durable_chosen
+        if self.config_slot <= self.durable_chosen:
+            self.must_save = self.must_sync = True
 
-    def record_pending_write(self, has_entries: bool) -> None:
+    def record_pending_write(self) -> None:
         """Record which of this node's own Paxos promises and votes are in the disk write that is about to start.
 
         They count towards a quorum only once that write is reported as durable.
         """
-        if has_entries or self.own_promise != NO_BALLOT or self.sent_promise != NO_BALLOT:
-            lead = self.lead
-            log = self.log
-            if lead is not None:
-                ballot = lead.ballot
-                held = NO_SLOT
-            else:
-                ballot = self.leader_ballot
-                held = log.held_at(self.leader_ballot)
-            promises = self.own_promise, self.sent_promise
-            self.pending_writes.append(PendingWrite(self.number, *promises, ballot, self.own_votes, held, log.chosen, self.now))
-            self.own_promise = self.sent_promise = NO_BALLOT
-            self.own_votes = None
-
-    def status_key(self) -> StatusKey:
-        """Return the values that are compared to detect a change of this node's consensus status.
-
-        They are its role, its leader, whether it is a leader that accepts proposals, its promised ballot, and whether it can
-        serve clients through the leader.
-        """
-        return self.role, self.leader, self.lead is not None and self.lead.settled, self.promised, self.is_leader_usable()
+        ballot = self.leader_ballot
+        held = self.log.held_at(ballot) if self.lead is None else NO_SLOT
+        chosen = self.log.chosen
+        write = PendingWrite(self.number, self.own_promise, self.sent_promise, ballot, self.own_votes, held, chosen, self.now)
+        self.pending_writes.append(write)
+        self.own_promise = self.sent_promise = NO_BALLOT
+        self.own_votes = None
 
     def peer_chosen(self, node: NodeId) -> Slot:
         """Return the slot up to which a peer knows the log to be chosen, judging by its last reply or catch-up request."""
-        peer = self.lead.peers.get(node) if self.lead is not None else None
+        peer = self.progress_of(node)
         if peer is not None and peer.incarnation:
             return peer.chosen
         return Slot(max(0, self.asked_from.get(node, Slot(0)) - 1))
@@ -223,17 +191,8 @@ class Paxos(Reconfiguration):
         """Return this node's role, its leader and its log positions."""
         log = self.log
         settled = self.lead is not None and self.lead.settled
-        return Status(
-            self.role,
-            self.leader,
-            self.promised,
-            log.chosen,
-            self.applied_slot,
-            log.last,
-            log.first,
-            settled,
-            self.is_leader_usable(),
-        )
+        usable = self.is_leader_usable()
+        return Status(self.role, self.leader, self.promised, log.chosen, self.applied_slot, log.last, log.first, settled, usable)
 
     # --- read barriers ----------------------------------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.consensus.engine import EngineLimits, Random
-from loggos.consensus.paxos.acceptor import NO_SLOT, check_owner
+from loggos.consensus.paxos.acceptor import NO_SLOT
 from loggos.consensus.paxos.election import Election
 from loggos.consensus.paxos.messages import Accepted, Heartbeat, HeartbeatReply
 from loggos.consensus.types import RestoredState
@@ -25,12 +25,10 @@ class Follower(Election):
 
     def on_heartbeat(self, sender: NodeId, incarnation: Incarnation, message: Heartbeat) -> None:
         """Treat the sender as the leader, advance to its chosen prefix, and reply with this node's progress."""
-        check_owner(sender, message.ballot)
-        if not self.may_accept(message.ballot):
-            self.nack(sender, message.ballot)
+        if not self.accept_leader(sender, message.ballot):
             return
-        self.follow(sender, message.ballot)
-        self.record_reachability(message.is_reachable)
+        if not message.is_reachable or self.unreachable_since_ms is not None:
+            self.record_reachability(message.is_reachable)
         self.learn_upto(sender, message.ballot, message.chosen)
         log = self.log
         last = log.held_at(message.ballot)
@@ -41,15 +39,16 @@ class Follower(Election):
             # them.
             self.voted_again_ms = self.now
             self.send_after(sender, Accepted(message.ballot, Slot(message.chosen + 1), last, log.chosen))
-        self.report_fetched(sender, message)
+        if not message.is_reachable:
+            self.last_vote = NO_SLOT
+        if self.last_vote < log.chosen:
+            self.report_fetched(sender, message)
 
     def report_fetched(self, leader: NodeId, heartbeat: Heartbeat) -> None:
         """Show the leader that this node's disk has entries that it fetched, so that it counts as caught up (safety rule 40).
 
         The report is a vote for a slot that both know to be chosen, so it decides nothing. It is repeated in case it is lost.
         """
-        if not heartbeat.is_reachable:
-            self.last_vote = NO_SLOT
         slot = min(self.log.chosen, heartbeat.chosen)
         if slot - self.last_vote > self.bounds.caught_up_slots and self.now - self.voted_again_ms >= self.bounds.heartbeat_ms:
             self.voted_again_ms = self.now

@@ -22,7 +22,7 @@ from loggos.consensus.paxos.follower import Follower
 from loggos.consensus.paxos.messages import Accept, Accepted, Heartbeat, HeartbeatReply, Resign
 from loggos.consensus.paxos.progress import PeerProgress
 from loggos.consensus.recent_commits import RecentCommits
-from loggos.consensus.types import Entry, EntryKind, Rejoin, Role
+from loggos.consensus.types import NOOP, Entry, EntryKind, Rejoin, Role
 
 
 class Leadership:
@@ -43,7 +43,7 @@ class Leadership:
         self.opening_slot = NO_SLOT  # the slot of this leader's opening no-op
         self.settled = False
         self.is_open = False  # it is settled and no change of members is under way, so it accepts proposals and reads
-        self.votes: dict[Slot, int] = {}  # bit set of voters for each slot that is proposed and not yet chosen
+        self.votes: dict[Slot, int] = {}  # bit set of voters for each slot that is proposed and not yet chosen, in order
         self.voted = NO_SLOT  # this leader's disk has everything up to this slot
         self.disk_lag = DiskLag(now_ms)
         self.recent_commits = RecentCommits()
@@ -83,6 +83,7 @@ class Leader(Follower):
         lead = self.lead = Leadership(campaign, first, highest_accepted, peers, self.now)
         self.role = Role.LEADER
         self.leader = self.node
+        self.note_status()
         self.leader_ballot = campaign.ballot
         self.reset_for_new_leader()
         self.close_open_slots(lead)
@@ -113,11 +114,11 @@ class Leader(Follower):
 
     def gap_entry(self, lead: Leadership) -> Entry:
         """Return the no-op that a new leader proposes for a slot in which a quorum accepted nothing (safety rule 1)."""
-        return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
+        return Entry(lead.next, lead.ballot, lead.ballot, NOOP, b"")
 
     def opening_entry(self, lead: Leadership) -> Entry:
         """Return the no-op log entry with which a new leader opens its term. It serves clients only once that is committed."""
-        return Entry(lead.next, lead.ballot, lead.ballot, EntryKind.NOOP, b"")
+        return Entry(lead.next, lead.ballot, lead.ballot, NOOP, b"")
 
     def window_end(self) -> int:
         """Return the last slot that the leader may propose: a fixed number of slots after its commit index (safety rule 4)."""
@@ -128,9 +129,9 @@ class Leader(Follower):
     def can_propose(self) -> bool:
         """Return whether `propose` would succeed: this node leads, has finished recovery, and is below its in-flight limit."""
         lead = self.lead
-        if lead is None or not lead.is_open or not self.may_store():
+        if lead is None or not lead.is_open or not self.may_store:
             return False
-        return lead.next <= min(self.log.chosen + self.bounds.in_flight_slots, self.window_end())
+        return lead.next <= self.log.chosen + self.bounds.in_flight_slots and lead.next <= self.window_end()
 
     def in_flight(self) -> int:
         """Return the number of slots that this leader has proposed and that are not chosen yet."""
@@ -142,14 +143,14 @@ class Leader(Follower):
 
         The limit on uncommitted proposals does not apply, so that heavy load cannot postpone the change forever.
         """
-        return lead.is_open and self.may_store() and lead.next <= self.window_end()
+        return lead.is_open and self.may_store and lead.next <= self.window_end()
 
     def propose(self, payload: bytes, kind: EntryKind = EntryKind.DATA) -> bool:
         """Propose `payload` for the next slot. Return False if this node is not a serving leader or is at its in-flight limit."""
         lead = self.lead
         if lead is None or not (self.can_propose() or (kind is EntryKind.CONFIG and self.can_propose_config(lead))):
             return False
-        assert kind is not EntryKind.NOOP or not payload
+        assert kind is not NOOP or not payload
         self.propose_entry(lead, Entry(lead.next, lead.ballot, lead.ballot, kind, payload))
         return True
 
@@ -160,7 +161,7 @@ class Leader(Follower):
         """
         assert entry.slot == lead.next, (entry.slot, lead.next)
         assert entry.ballot == lead.ballot == self.promised, (entry.ballot, lead.ballot, self.promised)
-        self.store(entry)
+        self.log.put(entry)
         self.must_sync = True
         lead.unsent.append(entry)
         lead.votes[entry.slot] = 0
@@ -191,13 +192,15 @@ class Leader(Follower):
         peer = self.record_contact(lead, sender, incarnation)
         if peer is None:
             return
-        peer.chosen = max(peer.chosen, message.chosen)
-        if message.first <= max(peer.held, peer.chosen) + 1:
-            peer.held = max(peer.held, message.last)
-        if message.first <= max(peer.voted, peer.chosen) + 1:
+        if message.chosen > peer.chosen:
+            peer.chosen = message.chosen
+        follows_chosen = message.first <= peer.chosen + 1
+        if message.last > peer.held and (follows_chosen or message.first <= peer.held + 1):
+            peer.held = message.last
+        if follows_chosen or message.first <= peer.voted + 1:
             peer.record_vote(message.last, self.now)
         peer.record_reply(self.now)
-        if self.is_current_voter(sender, incarnation):
+        if message.last > self.log.chosen and self.is_current_voter(sender, incarnation):
             self.count_votes(lead, self.voter_bit[sender], message.first, message.last)
 
     def count_votes(self, lead: Leadership, bit: int, first: Slot, last: Slot) -> None:
@@ -205,19 +208,22 @@ class Leader(Follower):
 
         `bit` identifies the voter in each slot's bit set of votes.
         """
-        votes = lead.votes
-        for slot in range(max(first, self.log.chosen + 1), min(last, lead.next - 1) + 1):
-            votes[Slot(slot)] |= bit
+        for slot in lead.votes:
+            if slot > last:
+                break
+            if slot >= first:
+                lead.votes[slot] |= bit
         self.advance(lead)
 
     def advance(self, lead: Leadership) -> None:
         """Advance the leader's commit index over the consecutive log slots that a quorum of voters has accepted."""
         log = self.log
-        while self.is_chosen(lead, Slot(log.chosen + 1)):
+        while lead.votes and self.is_chosen(lead, Slot(log.chosen + 1)):
             log.choose_next()
             del lead.votes[log.chosen]
         if lead.opening_slot and not lead.is_open and log.chosen >= lead.opening_slot:
             lead.settled = lead.is_open = True
+            self.note_status()
         if lead.campaign is not None:
             self.close_open_slots(lead)
 
@@ -237,6 +243,7 @@ class Leader(Follower):
             if peer.incarnation:
                 lead.peers[sender] = peer = PeerProgress(self.now)
             peer.incarnation = incarnation
+            self.quorum_check_ms = self.now
         if not self.is_recently_active(peer):
             peer.reset_timing()
         peer.contact_ms = self.now
@@ -260,24 +267,17 @@ class Leader(Follower):
 
     # --- replication ------------------------------------------------------------------------------------------------------------
 
-    def flush_leader(self, lead: Leadership) -> None:
-        """Send the followers the log entries that the leader has not sent yet, or else announce any newly committed slots."""
-        if lead.campaign is not None:
-            self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
-        chosen = self.log.chosen
-        unsent = lead.unsent
-        if unsent:
-            lead.unsent = []
-            for run in self.split_into_messages(unsent):
-                accept = Accept(lead.ballot, run, chosen)
-                for node, peer in lead.peers.items():
-                    if self.is_in_window(peer, run[0].slot):
-                        self.send(node, accept)
-                        peer.record_sent(run[-1].slot, self.now)
-            self.send_own_vote(lead)
-            lead.announced = chosen
-        elif lead.announced < chosen:
-            self.announce(lead)
+    def replicate(self, lead: Leadership) -> None:
+        """Send the followers the log entries that the leader has not sent yet, along with its chosen prefix."""
+        lead.announced = self.log.chosen
+        for run in self.split_into_messages(lead.unsent):
+            accept = Accept(lead.ballot, run, lead.announced)
+            for node, peer in lead.peers.items():
+                if self.is_in_window(peer, run[0].slot):
+                    self.send(node, accept)
+                    peer.record_sent(run[-1].slot, self.now)
+        lead.unsent = []
+        self.send_own_vote(lead)
 
     def is_in_window(self, peer: PeerProgress, slot: int) -> bool:
         """Return whether the follower `peer` would accept a log entry in `slot`, as far as the leader knows.
@@ -292,13 +292,13 @@ class Leader(Follower):
         This is done only if two voters form a quorum. Such a follower then knows that an entry that it also holds is committed,
         without waiting for an announcement. Each message covers all uncommitted slots, so a lost one leaves no gap.
         """
-        if self.two_are_a_quorum():
-            vote = Accepted(lead.ballot, Slot(self.log.chosen + 1), Slot(lead.next - 1), self.log.chosen)
-            for node in self.other_voters:
-                peer = lead.peers[node]
-                if peer.has_waiters and self.may_count(node, peer):
-                    peer.leader_vote_sent = vote.last
-                    self.send_after(node, vote)
+        vote = None
+        for node in self.other_voters:
+            peer = lead.peers[node]
+            if peer.has_waiters and self.two_are_a_quorum() and self.may_count(node, peer):
+                vote = vote or Accepted(lead.ballot, Slot(self.log.chosen + 1), Slot(lead.next - 1), self.log.chosen)
+                peer.leader_vote_sent = vote.last
+                self.send_after(node, vote)
 
     def announce(self, lead: Leadership) -> None:
         """Send the leader's commit index to each follower whose clients are waiting for commits.
@@ -306,16 +306,11 @@ class Leader(Follower):
         A follower is skipped if it can infer the commit from its own and the leader's acceptance of the entries.
         """
         chosen = lead.announced = self.log.chosen
-        announcement = Accept(lead.ballot, (), chosen)
+        announcement = None
         for node, peer in lead.peers.items():
             if peer.has_waiters and min(peer.voted, peer.leader_vote_sent, lead.voted) < chosen:
+                announcement = announcement or Accept(lead.ballot, (), chosen)
                 self.send(node, announcement)
-
-    def peer_has_waiters(self, node: NodeId) -> None:
-        """Record that clients on a follower are waiting for commits, so that each commit is announced to it at once."""
-        peer = self.lead.peers.get(node) if self.lead is not None else None
-        if peer is not None:
-            peer.has_waiters = True
 
     def split_into_messages(self, entries: list[Entry]) -> list[tuple[Entry, ...]]:
         """Split consecutive entries into groups that each fit in one message."""
@@ -365,24 +360,19 @@ class Leader(Follower):
         bounds = self.bounds
         return max(bounds.retransmit_ms, peer.backoff_ms, min(3 * peer.response_ms, bounds.retransmit_backoff_ms))
 
-    def peer_active(self, node: NodeId) -> None:
-        """On the leader, keep a responsive follower from timing out while its replies wait behind a large message."""
-        super().peer_active(node)
-        peer = self.lead.peers.get(node) if self.lead is not None else None
-        if peer is not None and self.is_recently_active(peer):
-            peer.contact_ms = self.now
-
-    def is_recently_active(self, peer: PeerProgress) -> bool:
-        """Return whether the follower has replied within the election timeout."""
-        return self.now - peer.contact_ms < self.bounds.election_timeout_ms
+    def progress_of(self, node: NodeId) -> PeerProgress | None:
+        """Return this leader's record of a follower, or None."""
+        return self.lead.peers.get(node) if self.lead is not None else None
 
     # --- timers -----------------------------------------------------------------------------------------------------------------
 
     def tick_leader(self, lead: Leadership) -> None:
         """Run the leader's timers: step down without a quorum, resend lost messages, send heartbeats and readmit voters."""
-        if not self.has_active_quorum(lead):
-            self.step_down("no replies from a quorum")
-            return
+        if self.now >= self.quorum_check_ms:
+            if not self.has_active_quorum(lead):
+                self.step_down("no replies from a quorum")
+                return
+            self.quorum_check_ms = self.next_timeout_ms(lead.peers.values())
         if lead.settled:
             lead.disk_lag.update(lead.voted, self.log.chosen, self.now)
             lead.recent_commits.record(self.log.chosen, self.now, self.bounds.election_timeout_ms)
@@ -408,12 +398,8 @@ class Leader(Follower):
 
     def has_active_quorum(self, lead: Leadership) -> bool:
         """Return whether a quorum of voters, including this leader, has been in contact within the election timeout."""
-        active = 1
-        for node in self.other_voters:
-            peer = lead.peers[node]
-            if self.is_recently_active(peer) and self.may_count(node, peer):
-                active += 1
-        return active >= self.quorum
+        active = [node for node in self.other_voters if self.is_recently_active(lead.peers[node])]
+        return 1 + sum(self.may_count(node, lead.peers[node]) for node in active) >= self.quorum
 
     def may_count(self, node: NodeId, peer: PeerProgress) -> bool:
         """Return whether a peer counts towards a quorum: it does unless it has lost its data and is not readmitted yet."""
@@ -458,6 +444,7 @@ class Leader(Follower):
         self.own_votes = None
         if self.role in (Role.LEADER, Role.CANDIDATE):
             self.role = Role.FOLLOWER
+            self.note_status()
 
     def peer_lost(self, node: NodeId) -> None:
         """Handle a broken connection to a peer. A leader also forgets the response times that it measured for it."""

@@ -25,7 +25,7 @@ from loggos.consensus.codec import membership_after
 from loggos.consensus.engine import EngineLimits, Random
 from loggos.consensus.paxos.acceptor import NO_SLOT, Acceptor
 from loggos.consensus.paxos.messages import Accepted, Fetch, Learn, SnapshotOffer
-from loggos.consensus.types import AppliedState, Entry, EntryKind, Membership, RestoredState
+from loggos.consensus.types import CONFIG, DATA, NOOP, AppliedState, Entry, Membership, RestoredState
 
 _NEVER = -(1 << 62)
 _BACKOFF_STEPS_MAX = 16  # enough to reach any backoff limit, and keeps the shift small
@@ -72,11 +72,11 @@ class Learner(Acceptor):
         """
         log = self.log
         while log.chosen < upto:
-            entry = log.get(log.chosen + 1)
+            entry = log.entries.get(log.chosen + 1)
             if entry is None or not self.may_learn(entry, ballot):
                 self.fetch(sender)
                 return
-            log.choose_next()
+            log.chosen = entry.slot
 
     def on_accepted(self, sender: NodeId, incarnation: Incarnation, message: Accepted) -> None:
         """On a follower, record the leader's report that the leader's disk holds a range of slots.
@@ -110,7 +110,8 @@ class Learner(Acceptor):
         """Record that this follower's disk holds the entries accepted at `ballot` up to slot `upto`."""
         if self.leader != NO_NODE and ballot == self.leader_ballot:
             self.held_here = max(self.held_here, upto)
-            self.learn_by_votes()
+            if self.held_by_leader > self.log.chosen:
+                self.learn_by_votes()
 
     def learn_by_votes(self) -> None:
         """On a follower, commit the log slots that are on both its own disk and the leader's, if two voters form a quorum."""
@@ -141,22 +142,15 @@ class Learner(Acceptor):
             if entry.slot == log.chosen + 1:
                 held = log.get(entry.slot)
                 if held is None or held.ballot < entry.ballot:
-                    if not self.may_store():
+                    if not self.may_store:
                         break
-                    self.store(entry)
+                    log.put(entry)
+                    self.see_ballot(entry.ballot)
                 else:  # the sender holds it at or above the choosing ballot, and so does this node: it is the same value
                     assert held.origin == entry.origin and held.kind is entry.kind, (held[:4], entry[:4])
                 log.choose_next()
 
     # --- delivery ------------------------------------------------------------------------------------------------------------
-
-    def deliver(self) -> tuple[Entry, ...]:
-        """Return the next chosen entries for the state machine to apply, up to a size limit."""
-        if self.delivered == self.log.chosen or self.is_apply_paused:
-            return ()
-        entries = self.log.since(self.delivered + 1, self.log.chosen, self.bounds.entries_bytes)
-        assert entries and entries[0].slot == self.delivered + 1, (entries[:1], self.delivered)
-        return tuple(map(self.deliver_one, entries))
 
     def deliver_one(self, entry: Entry) -> Entry:
         """Return the next committed log entry as the state machine must see it, and apply any membership change in it.
@@ -164,20 +158,16 @@ class Learner(Acceptor):
         As in ZooKeeper, only a prefix of each leader's proposals may take effect. So the entry is replaced by a no-op if an
         earlier proposal of the same leader was lost.
         """
-        assert entry.slot == self.delivered + 1, (entry.slot, self.delivered)
-        self.delivered = entry.slot
-        membership = self.membership
-        origin = self.origin_applied
-        if entry.kind is EntryKind.NOOP:
+        if entry.kind is NOOP:
             self.origin_applied = entry.origin
         elif self.is_superseded(entry):
             self.origin_applied = NO_BALLOT
-            entry = entry._replace(kind=EntryKind.NOOP, payload=b"")
-        elif entry.kind is EntryKind.CONFIG:
-            self.set_membership(membership_after(membership, entry))
+            entry = entry._replace(kind=NOOP, payload=b"")
+        elif entry.kind is CONFIG:
+            self.set_membership(membership_after(self.membership, entry))
             self.config_slot = entry.slot
             self.config_delivered()
-        if self.membership is not membership or self.origin_applied != origin:
+        if entry.kind is not DATA:
             self.applied_states.append(AppliedState(entry.slot, self.membership, self.origin_applied))
         return entry
 
@@ -205,7 +195,7 @@ class Learner(Acceptor):
 
         The request goes to the peer that last supplied entries, or else to `source`.
         """
-        if self.is_leading() or self.now < self.fetch_due_ms() or not self.may_store():
+        if self.is_leading() or self.now < self.fetch_due_ms() or not self.may_store:
             if self.fetch_from == NO_NODE:
                 self.fetch_from = source
             return
@@ -267,11 +257,9 @@ class Learner(Acceptor):
 
     def tick_fetch(self) -> None:
         """Repeat the request for missing entries if its reply is overdue."""
-        if self.fetch_from != NO_NODE:
-            target = self.leader if self.leader not in (NO_NODE, self.node) else self.fetch_from
-            if self.now >= self.fetch_due_ms():
-                self.fetch(target)
-                self.fetch_from = NO_NODE  # a peer that is still ahead will report that again
+        if self.now >= self.fetch_due_ms():
+            self.fetch(self.leader if self.leader not in (NO_NODE, self.node) else self.fetch_from)
+            self.fetch_from = NO_NODE  # a peer that is still ahead will report that again
 
     def reset_for_new_leader(self) -> None:
         """Forget which log slots the previous leader had stored, and any pending request for missing log entries.
@@ -346,6 +334,7 @@ class Learner(Acceptor):
         This node does not lead during the pause.
         """
         self.is_apply_paused = on
+        self.note_status()
         if on:
             was_leading = self.is_leading()
             self.abandon_ballot()

@@ -7,7 +7,7 @@ could hide a chosen value from a later phase 1.
 from __future__ import annotations
 
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, EntryKind
+from loggos.consensus.types import CONFIG, Entry
 
 
 class SlotLog:
@@ -15,6 +15,7 @@ class SlotLog:
 
     def __init__(self, snapshot_slot: Slot) -> None:
         self.entries: dict[int, Entry] = {}  # by slot
+        self.unsaved: list[Entry] = []  # stored since the last Ready
         self.compacted = snapshot_slot
         self.chosen = snapshot_slot
         self.last = snapshot_slot  # the highest slot with an entry, or `chosen`
@@ -32,20 +33,22 @@ class SlotLog:
         return self.entries.get(slot)
 
     def put(self, entry: Entry) -> None:
-        """Store an accepted or learned entry. Its slot must not be compacted."""
+        """Store an accepted or learned entry, and queue it for the next disk write. Its slot must not be compacted."""
         assert entry.slot > self.compacted, (entry.slot, self.compacted)
         old = self.entries.get(entry.slot)
         assert old is None or old.ballot <= entry.ballot, (old, entry.ballot)
         self.entries[entry.slot] = entry
-        self._index_config(entry)
+        self.unsaved.append(entry)
+        if entry.kind is CONFIG or self._configs:
+            self._index_config(entry)
         if entry.slot > self.last:
             self.last = entry.slot
 
     def _index_config(self, entry: Entry) -> None:
-        if entry.kind is EntryKind.CONFIG:
+        if entry.kind is CONFIG:
             if entry.slot not in self._configs:
                 self._configs = sorted([*self._configs, entry.slot])
-        elif self._configs and entry.slot in self._configs:
+        elif entry.slot in self._configs:
             self._configs.remove(entry.slot)
 
     def has_config_between(self, after: Slot, before: int) -> bool:
@@ -79,8 +82,6 @@ class SlotLog:
 
     def since(self, first: int, upto: int, bytes_max: int) -> tuple[Entry, ...]:
         """Return the entries in slots `first` to `upto`, in order, limited to `bytes_max` of payload but at least one."""
-        if first == upto and first in self.entries:
-            return (self.entries[first],)
         found: list[Entry] = []
         size = 0
         for slot in range(max(first, self.compacted + 1), min(upto, self.last) + 1):

@@ -84,7 +84,7 @@ class Reconfiguration(Leader):
 
         Such a voter replies with another data directory id than the one that the cluster's membership records for it.
         """
-        peer = self.lead.peers.get(node) if self.lead is not None else None
+        peer = self.progress_of(node)
         return peer is not None and node in self.membership.voters and not self.may_count(node, peer)
 
     # --- after a change is chosen -----------------------------------------------------------------------------------------------

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import NamedTuple
+
+import msgspec
 
 from loggos.base.errors import DamageError
 from loggos.base.ids import NO_NODE, NODE_BITS, Ballot, Incarnation, NodeId, Slot, ballot_node, ballot_round
@@ -17,12 +18,12 @@ from loggos.consensus.engine import EngineLimits, Random
 from loggos.consensus.raft.log import RaftLog, Term, stored_log
 from loggos.consensus.raft.progress import NO_INDEX, Leadership
 from loggos.consensus.read_index import ReadBarriers
-from loggos.consensus.types import Entry, EntryKind, HardState, Membership, RestoredState
+from loggos.consensus.types import CONFIG, Entry, HardState, Membership, RestoredState
 
 Votes = dict[NodeId, Incarnation]
 
 
-class PendingWrite(NamedTuple):
+class PendingWrite(msgspec.Struct, frozen=True):
     """A Ready whose write is in progress, and what is durable once it has completed."""
 
     number: int
@@ -53,6 +54,7 @@ class Core(ReadBarriers[Leadership]):
         self.durable = self.log.last  # this node's disk holds its log up to here
         self.durable_vote = self.saved.promised
         self.pending_writes: deque[PendingWrite] = deque()
+        self.unsaved: list[Entry] = []
 
         self.matched = NO_INDEX  # as follower: the log is known to equal that of this term's leader up to here
         self.leader_match = NO_INDEX  # as follower: the highest `match` in a LeaderAppended of this term
@@ -64,6 +66,7 @@ class Core(ReadBarriers[Leadership]):
         self.has_yielded = False  # it has let another candidate go first, since it last voted or had a leader
         self.sending: list[NodeId] = []  # the peers to which a snapshot is being sent
         self.voters: Votes = {}
+        self.note_hard_state()
         self.update_configuration()
 
     def restored_entries(self, restored: RestoredState) -> Iterable[Entry]:
@@ -83,6 +86,8 @@ class Core(ReadBarriers[Leadership]):
             self.term = term
             self.voted_for = NO_NODE
             self.matched = self.leader_match = NO_INDEX
+            self.note_hard_state()
+            self.note_status()
 
     def become_follower(self) -> None:
         """Stop leading or campaigning, and forget the leader."""
@@ -92,6 +97,7 @@ class Core(ReadBarriers[Leadership]):
             self.restart_election_timer()
         self.pre_votes = self.votes = None
         self.lose_leader()
+        self.note_status()
 
     def restart_election_timer(self) -> None:
         """Postpone this node's campaign by its randomized election timeout."""
@@ -103,7 +109,7 @@ class Core(ReadBarriers[Leadership]):
         """Append an entry, and queue it for the disk. A configuration takes effect at once."""
         self.log.append(entry)
         self.unsaved.append(entry)
-        if entry.kind is EntryKind.CONFIG:
+        if entry.kind is CONFIG:
             self.update_configuration()
 
     def truncate_after(self, index: Slot) -> None:
@@ -116,7 +122,7 @@ class Core(ReadBarriers[Leadership]):
     def limit_durable(self, index: Slot) -> None:
         """Keep writes of truncated entries, finished or not, from counting for the entries that replace them (safety rule 2)."""
         self.durable = min(self.durable, index)
-        self.pending_writes = deque(write._replace(last=min(write.last, index)) for write in self.pending_writes)
+        self.pending_writes = deque(msgspec.structs.replace(write, last=min(write.last, index)) for write in self.pending_writes)
 
     def own_match(self) -> Slot:
         """Return how much of the log counts for this node itself: only what is on its disk (section 10.2.1)."""
@@ -129,10 +135,18 @@ class Core(ReadBarriers[Leadership]):
     def commit_to(self, index: Slot) -> None:
         """Raise the commit index to `index`."""
         if index > self.commit:
-            had_pending_config = self.has_config_after(self.commit)
+            had_pending_config = self.log.configs and self.has_config_after(self.commit)
             self.commit = index
             if had_pending_config:
                 self.update_configuration()
+
+    def note_hard_state(self) -> None:
+        """Have the next Ready write the hard state if the term or the vote is unsaved.
+
+        The commit index is only saved along with another write, except after a change of members or a snapshot (safety rule 40).
+        """
+        has_unsaved_config = self.saved.chosen < self.config_slot <= self.durable
+        self.must_save = self.term_and_vote() != self.saved.promised or has_unsaved_config
 
     def hard_state(self) -> HardState:
         """Return the state to store. Its commit index covers only durable entries, because a write may be torn."""
@@ -157,6 +171,7 @@ class Core(ReadBarriers[Leadership]):
         """Take the voters from the latest configuration in the log, whether or not it is committed (section 4.1)."""
         self.configuration = self.membership_at(self.log.last)
         self.quorum = self.configuration.quorum
+        self.quorum_check_ms = self.now
         vacant = self.vacant_seats()
         voters = {node: voter.incarnation for node, voter in sorted(self.configuration.voters.items()) if node not in vacant}
         if voters != self.voters:
@@ -168,6 +183,7 @@ class Core(ReadBarriers[Leadership]):
         self.is_electable = was_voter or self.is_current_voter(self.node, self.incarnation)
         if not self.is_electable:
             self.pre_votes = self.votes = None
+        self.note_status()
 
     def vacant_seats(self) -> list[NodeId]:
         """Return the voters whose readmission is not committed. Neither of their incarnations counts (membership.py)."""

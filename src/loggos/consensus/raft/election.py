@@ -26,10 +26,8 @@ class Election(Core):
         """Return whether this node may run for leader. A learner may not, nor may a node that is installing a snapshot."""
         return self.is_electable and not self.is_apply_paused
 
-    def tick_election(self) -> None:
-        """Start a pre-vote if the election timer has expired."""
-        if self.now < self.election_due_ms:
-            return
+    def on_election_timeout(self) -> None:
+        """Give up the leader, and start a pre-vote unless an election is under way."""
         self.lose_leader()  # also on a node that cannot campaign, so that its clients move elsewhere
         if self.may_campaign() and not self.is_election_under_way():
             self.start_pre_vote()
@@ -49,7 +47,8 @@ class Election(Core):
         self.has_yielded = False
         self.undisturbed_until_ms = self.now
         self.election_due_ms = self.now + delay_ms + rank * self.bounds.election_stagger_ms
-        self.tick_election()
+        if self.now >= self.election_due_ms:
+            self.on_election_timeout()
 
     def is_waiting_for_turn(self) -> bool:
         """Return whether this node knows neither a leader nor a candidate, and is willing to lead."""
@@ -72,6 +71,7 @@ class Election(Core):
         """Ask the voters whether they would elect this node in the next term."""
         self.lose_leader()
         self.pre_votes = {}
+        self.note_status()
         self.election_due_ms = self.now + self.bounds.pre_vote_retry_ms + self.random(self.bounds.pre_vote_retry_ms)
         self.broadcast(self.other_voters(), self.vote_request(is_pre_vote=True))
         self.count_pre_vote(self.node, self.incarnation)
@@ -138,7 +138,7 @@ class Election(Core):
                 self.yield_to(sender, message)
             elif not self.is_up_to_date(message) and self.is_waiting_for_turn():
                 self.election_due_ms = self.now  # the voter whose turn it is lacks entries that this one has
-                self.tick_election()
+                self.on_election_timeout()
             self.send(sender, self.vote_reply(message, granted=granted))
             return
         self.observe_term(message.term)
@@ -175,6 +175,7 @@ class Election(Core):
         if not self.has_yielded and not (is_rival and self.node < candidate):
             self.has_yielded = True
             self.pre_votes = None
+            self.note_status()
             self.wait_for(candidate)
 
     def wait_for(self, candidate: NodeId) -> None:
@@ -189,6 +190,8 @@ class Election(Core):
         self.pre_votes = None
         self.has_yielded = False
         self.restart_election_timer()
+        self.note_hard_state()
+        self.note_status()
 
     def vote_durable(self) -> None:
         """Give the election time to finish, since this node's vote has just been written. A candidate counts its own vote."""

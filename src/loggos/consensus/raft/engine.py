@@ -5,14 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from loggos.base.ids import NO_NODE, Incarnation, NodeId, Slot
-from loggos.consensus.base import StatusKey
+from loggos.base.ids import NO_NODE, NodeId, Slot
 from loggos.consensus.codec import batch_of
 from loggos.consensus.raft import messages
 from loggos.consensus.raft.core import PendingWrite
 from loggos.consensus.raft.log import Term, stored_log
 from loggos.consensus.raft.membership import MembershipChanges
-from loggos.consensus.types import AppliedState, Entry, EntryKind, Message, ReadIndex, ReadIndexReply, Ready, Role, Status
+from loggos.consensus.types import (
+    CONFIG,
+    DATA,
+    AppliedState,
+    Entry,
+    ReadIndex,
+    ReadIndexReply,
+    Ready,
+    Role,
+    Status,
+)
 
 HANDLERS: Final[dict[type, str]] = {
     messages.RequestVote: "on_request_vote",
@@ -33,6 +42,7 @@ class Raft(MembershipChanges):
     """One node's Raft engine for one replicated log. It does no I/O itself."""
 
     codec = messages.CODEC
+    handlers = HANDLERS
 
     @staticmethod
     def stored_batches(entries: Mapping[Slot, Entry], after: Slot, origin: Term) -> Iterator[bytes]:
@@ -41,27 +51,24 @@ class Raft(MembershipChanges):
 
     # --- events -----------------------------------------------------------------------------------------------------------------
 
-    def step(self, sender: NodeId, incarnation: Incarnation, message: Message) -> None:
-        """Handle a message from a peer."""
-        if sender != self.node:
-            getattr(self, HANDLERS[type(message)])(sender, incarnation, message)
-
     def tick(self, now_ms: int) -> None:
         """Advance to the monotonic time `now_ms`, and run the timers that are due."""
         self.now = max(self.now, now_ms)
-        if self.lead is None:
-            self.tick_election()
-        else:
-            self.admit_caught_up(self.lead)
+        if self.lead is not None:
+            if self.admissions:
+                self.admit_caught_up(self.lead)
             self.tick_leader(self.lead)
-        self.tick_reads()
+        elif self.now >= self.election_due_ms:
+            self.on_election_timeout()
+        if self.asked or self.waiting or self.rounds:
+            self.tick_reads()
 
     def idle_ms(self) -> int:
         """Return how long the engine needs no tick: 0 during an election, a write or a request for a read."""
-        if self.pending_writes or self.in_flight() or self.waiting or self.asked:
+        if self.pending_writes or self.waiting or self.asked:
             return 0
         if self.lead is not None:
-            return max(0, self.lead.heartbeat_due_ms - self.now)
+            return 0 if self.in_flight() else max(0, self.lead.heartbeat_due_ms - self.now)
         if not self.has_live_leader():
             return 0
         return max(0, self.election_due_ms - self.now)
@@ -83,10 +90,12 @@ class Raft(MembershipChanges):
                 self.durable_vote = write.term_and_vote
                 if self.voted_for != NO_NODE and self.durable_vote == self.term_and_vote():
                     self.vote_durable()
-            if self.lead is None:
-                self.commit_with_leader()
-            elif self.durable > self.commit:
+            if self.lead is not None and self.durable > self.commit:
                 self.advance_commit(self.lead)
+            elif self.leader_match > self.commit:
+                self.commit_with_leader()
+        if self.saved.chosen < self.config_slot:
+            self.note_hard_state()
 
     def compact(self, slot: Slot) -> None:
         """Drop the entries up to `slot` from memory, but none that the state machine has not applied."""
@@ -99,58 +108,39 @@ class Raft(MembershipChanges):
         return bool(
             self.messages
             or self.messages_after
-            or self.must_write()
+            or self.unsaved
+            or self.must_save
             or (self.delivered < self.commit and not self.is_apply_paused)
             or (self.lead is not None and self.lead.has_unsent)
             or (self.waiting and self.can_start_round())
             or self.reads_done
             or self.snapshots_wanted
-            or self.status_key() != self.reported_status
+            or self.has_status_changed
         )
-
-    def can_start_round(self) -> bool:
-        """Return whether this node can start a round of heartbeats for the read barriers that are waiting."""
-        return self.lead is not None and self.may_serve_reads(self.lead) and len(self.rounds) < self.bounds.read_rounds
-
-    def must_write(self) -> bool:
-        """Return whether entries, the term or the vote are unsaved.
-
-        The commit index is only saved along with them, except after a change of members or a snapshot (safety rule 40).
-        """
-        has_unsaved_config = self.saved.chosen < self.config_slot <= self.durable
-        return bool(self.unsaved) or self.term_and_vote() != self.saved.promised or has_unsaved_config
 
     def ready(self) -> Ready | None:
         """Return what the driver must write, send and apply next, or None."""
-        if not self.has_ready():
-            return None
-        committed = self.deliver()
+        committed = self.deliver(self.log.entries, self.commit) if self.delivered < self.commit else ()
         if self.lead is not None:
             if self.lead.has_unsent:
                 self.flush(self.lead)
-            self.start_round(self.lead)
-        if not self.must_write():
+            if self.waiting and self.can_start_round():
+                self.start_round(self.lead)
+        if not self.unsaved and not self.must_save:
             return self.make_ready(None, (), committed)
         entries = tuple(self.unsaved)
         self.unsaved = []
         self.saved = self.hard_state()
+        self.must_save = False
         self.must_sync = True
         ready = self.make_ready(self.saved, entries, committed)
         self.pending_writes.append(PendingWrite(self.number, self.saved.promised, self.log.last, self.now))
         return ready
 
-    def deliver(self) -> tuple[Entry, ...]:
-        """Return the next committed entries for the state machine, up to a size limit."""
-        if self.delivered == self.commit or self.is_apply_paused:
-            return ()
-        entries = self.log.read(self.delivered + 1, self.commit, self.bounds.entries_bytes)
-        return tuple([self.deliver_one(entry) for entry in entries])
-
     def deliver_one(self, entry: Entry) -> Entry:
         """Hand over one entry, and remember the term and the members that a snapshot at its index must store."""
-        self.delivered = entry.slot
-        if entry.kind is not EntryKind.DATA:  # every term opens with a no-op
-            if entry.kind is EntryKind.CONFIG:
+        if entry.kind is not DATA:  # every term opens with a no-op
+            if entry.kind is CONFIG:
                 self.apply_config(entry)
             self.applied_states.append(AppliedState(entry.slot, self.membership, entry.origin))
         return entry
@@ -166,12 +156,9 @@ class Raft(MembershipChanges):
             return Role.LEARNER
         return Role.FOLLOWER if self.pre_votes is None and self.votes is None else Role.CANDIDATE
 
-    def status_key(self) -> StatusKey:
-        """Return the values that are compared to detect a change of status."""
-        return self.role, self.leader, self.lead is not None and self.lead.settled, self.term, self.is_leader_usable()
-
     def status(self) -> Status:
         """Return this node's role, its leader and its log positions."""
-        role, leader, settled, term, is_usable = self.status_key()
+        settled = self.lead is not None and self.lead.settled
+        is_usable = self.is_leader_usable()
         first = Slot(self.log.compacted + 1)
-        return Status(role, leader, term, self.commit, self.applied_slot, self.log.last, first, settled, is_usable)
+        return Status(self.role, self.leader, self.term, self.commit, self.applied_slot, self.log.last, first, settled, is_usable)

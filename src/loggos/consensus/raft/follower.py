@@ -23,7 +23,7 @@ class Follower(Election):
         """Store the leader's entries if they continue this log, and advance to its commit index."""
         if not self.accept_leader(sender, message.term):
             return
-        if not self.is_consistent(message) or (message.entries and not self.may_store()):
+        if not self.is_consistent(message) or (message.entries and not self.may_store):
             self.reply(message.attempt, success=False)
             return
         if self.merge(message.entries):
@@ -35,7 +35,8 @@ class Follower(Election):
         """Confirm the leader, and report whether all entries that it has sent have arrived."""
         if not self.accept_leader(sender, message.term):
             return
-        self.record_reachability(message.is_reachable)
+        if not message.is_reachable or self.unreachable_since_ms is not None:
+            self.record_reachability(message.is_reachable)
         success = self.is_consistent(message)
         self.follow_commit(message.prev_index if success else self.matched, message.commit)
         self.reply(message.attempt, message.read_round, success=success)
@@ -45,11 +46,12 @@ class Follower(Election):
         if term < self.term:
             self.send(sender, StaleTerm(self.term))
             return False
-        self.observe_term(term)
-        if self.leader != sender:
+        if term > self.term or self.leader != sender:
+            self.observe_term(term)
             assert self.leader == NO_NODE, f"nodes {self.leader} and {sender} both lead in term {term}"
             self.become_follower()
             self.leader = sender
+            self.note_status()
             self.has_yielded = False
             self.undisturbed_until_ms = self.snapshot_until_ms = self.now
             self.election_timeout_ms = self.bounds.election_timeout_ms + self.random(self.bounds.election_jitter_ms)
@@ -79,7 +81,8 @@ class Follower(Election):
     def follow_commit(self, matched: Slot, leader_commit: Slot) -> None:
         """Advance to the leader's commit index, but only over entries that are known to be the leader's."""
         self.matched = max(self.matched, matched)
-        self.commit_to(min(leader_commit, self.matched))
+        if leader_commit > self.commit:
+            self.commit_to(min(leader_commit, self.matched))
 
     def on_leader_appended(self, sender: NodeId, incarnation: Incarnation, message: LeaderAppended) -> None:
         """Record what the leader's disk holds, unless the message was meant for this node before it lost its data."""
@@ -100,7 +103,7 @@ class Follower(Election):
         """
         match = min(self.matched, self.durable)
         held = max(self.matched, self.commit)
-        is_busy = not self.may_store() or self.now < self.snapshot_until_ms
+        is_busy = not self.may_store or self.now < self.snapshot_until_ms
         reply = AppendReply(self.term, success, attempt, match, held, self.commit, read_round, is_busy, self.has_waiters)
         self.send(self.leader, reply)
 
@@ -117,6 +120,7 @@ class Follower(Election):
     def pause_apply(self, on: bool) -> None:
         """Pause or resume the delivery of entries, around the installation of a snapshot."""
         self.is_apply_paused = on
+        self.note_status()
         if on and self.leader in (NO_NODE, self.node):
             self.become_follower()
 
@@ -141,3 +145,4 @@ class Follower(Election):
         self.applied_states.clear()
         self.last_applied_state = AppliedState(slot, self.membership, origin_applied)
         self.update_configuration()
+        self.note_hard_state()

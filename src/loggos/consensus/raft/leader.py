@@ -11,7 +11,7 @@ from loggos.consensus.disk_lag import DiskLag
 from loggos.consensus.raft.messages import Appended, AppendReply, StaleTerm, TimeoutNow
 from loggos.consensus.raft.progress import Leadership, Progress
 from loggos.consensus.raft.replication import Replication
-from loggos.consensus.types import EntryKind
+from loggos.consensus.types import DATA, EntryKind
 
 
 class Leader(Replication):
@@ -24,13 +24,14 @@ class Leader(Replication):
         self.leader = self.node
         lead = self.lead = Leadership(Slot(self.log.last + 1), self.now, DiskLag(self.now))
         self.update_peers(lead)
+        self.note_status()
         self.append_own(lead, EntryKind.NOOP, b"")
 
     # --- proposing --------------------------------------------------------------------------------------------------------------
 
     def is_open(self, lead: Leadership) -> bool:
         """Return whether this leader takes entries: it is settled, is not removing itself, and its disk keeps up."""
-        return lead.settled and self.node in self.voters and self.may_store()
+        return lead.settled and self.node in self.voters and self.may_store
 
     def can_propose(self) -> bool:
         """Return whether `propose` would succeed."""
@@ -44,7 +45,7 @@ class Leader(Replication):
         """Append a batch of commands, and return whether that was possible."""
         if self.lead is None or not self.can_propose():
             return False
-        self.append_own(self.lead, EntryKind.DATA, payload)
+        self.append_own(self.lead, DATA, payload)
         return True
 
     def append_own(self, lead: Leadership, kind: EntryKind, payload: bytes) -> None:
@@ -109,8 +110,10 @@ class Leader(Replication):
         index = sorted(matches)[-self.quorum]
         if index > self.commit and self.may_commit_by_counting(index):
             self.commit_to(index)
-            lead.settled = index >= lead.opening_slot
             lead.has_unsent = True
+            if not lead.settled:
+                lead.settled = index >= lead.opening_slot
+                self.note_status()
 
     # --- read barriers ----------------------------------------------------------------------------------------------------------
 
@@ -131,9 +134,11 @@ class Leader(Replication):
 
     def tick_leader(self, lead: Leadership) -> None:
         """Step down without a quorum (section 6.2), and send heartbeats."""
-        if not self.has_active_quorum(lead):
-            self.resign(lead, NO_NODE)
-            return
+        if self.now >= self.quorum_check_ms:
+            if not self.has_active_quorum(lead):
+                self.resign(lead, NO_NODE)
+                return
+            self.quorum_check_ms = self.next_timeout_ms(lead.peers.values())
         if lead.settled:
             lead.disk_lag.update(self.durable, self.commit, self.now)
             lead.recent_commits.record(self.commit, self.now, self.bounds.election_timeout_ms)

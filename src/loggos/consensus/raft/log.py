@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from loggos.base.ids import Ballot, Slot
-from loggos.consensus.types import Entry, EntryKind
+from loggos.consensus.types import CONFIG, Entry, EntryKind
 
 Term = Ballot
 
@@ -56,7 +56,7 @@ class RaftLog:
         self.entries[entry.slot] = entry
         self.last = entry.slot
         self.last_term = entry.origin
-        if entry.kind is EntryKind.CONFIG:
+        if entry.kind is CONFIG:
             self.configs.append(entry)
 
     def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:

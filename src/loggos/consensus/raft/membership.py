@@ -74,6 +74,7 @@ class MembershipChanges(Leader):
         """Show a committed change to the driver. A leader announces it, and steps down if it was removed (section 4.2.2)."""
         self.membership = membership_after(self.membership, entry)
         self.config_slot = entry.slot
+        self.note_hard_state()
         self.admissions = {node: incarnation for node, incarnation in self.admissions.items() if node in self.membership.voters}
         lead = self.lead
         if lead is not None:

@@ -73,7 +73,7 @@ class Replication(Follower):
 
     def send_shared(self, node: NodeId, message: Message) -> None:
         """Queue a message. If it equals the previous one it becomes the same object, which the driver encodes only once."""
-        previous = self.messages[-1].message if self.messages else ()
+        previous = self.messages[-1][1] if self.messages else ()
         self.send(node, previous if previous == message else message)
 
     def heartbeat(self, lead: Leadership) -> None:
@@ -132,30 +132,16 @@ class Replication(Follower):
     def record_contact(self, lead: Leadership, node: NodeId, incarnation: Incarnation) -> Progress:
         """Record that a follower has replied. What another incarnation of it has acknowledged is forgotten (safety rule 6)."""
         peer = lead.peers[node]
-        if peer.incarnation and peer.incarnation != incarnation:
-            peer = lead.peers[node] = self.initial_progress()
-        if not self.is_recently_active(peer):
+        if peer.incarnation != incarnation:
+            if peer.incarnation:
+                peer = lead.peers[node] = self.initial_progress()
+            peer.incarnation = incarnation
+            self.quorum_check_ms = self.now
+        if peer.timed and not self.is_recently_active(peer):
             peer.timed = None  # its silence says nothing about its disk
-        peer.incarnation = incarnation
         peer.contact_ms = self.now
         peer.has_replied = True
         return peer
-
-    def peer_active(self, node: NodeId) -> None:
-        """On the leader, keep a responsive follower from timing out while its replies wait behind a large message."""
-        super().peer_active(node)
-        peer = self.progress_of(node)
-        if peer is not None and self.is_recently_active(peer):
-            peer.contact_ms = self.now
-
-    def is_recently_active(self, peer: Progress) -> bool:
-        """Return whether the follower has replied within the election timeout."""
-        return self.now - peer.contact_ms < self.bounds.election_timeout_ms
-
-    def peer_has_waiters(self, node: NodeId) -> None:
-        """Announce each commit to this follower at once."""
-        if (peer := self.progress_of(node)) is not None:
-            peer.has_waiters = True
 
     def peer_chosen(self, node: NodeId) -> Slot:
         """Return the commit index that a follower last reported to this leader."""

@@ -32,6 +32,7 @@ from loggos.consensus.paxos.leader import Leadership
 from loggos.consensus.paxos.messages import Accepted, Promise
 from loggos.consensus.types import Entry, EntryKind, HardState, Outgoing, Ready, RestoredState
 from loggos.sim.checkers.history import Violation
+from loggos.sim.scenarios.cache_invariants import cache_checked_engine
 from loggos.sim.scenarios.vote_counting import VoterIncarnation, vote_reporting_engine
 
 REPORTS_MAX = 5  # lost slots reported per restart: enough to see what is wrong
@@ -210,7 +211,7 @@ def checked_paxos(
     def counted(engine: Paxos, slot: Slot, ballot: Ballot, voters: list[VoterIncarnation]) -> None:
         checker.chosen(engine.node, ballot, slot, voters, engine.membership.quorum)
 
-    class CheckedEngine(vote_reporting_engine(base, counted)):  # type: ignore[misc]
+    class CheckedEngine(vote_reporting_engine(cache_checked_engine(base), counted)):  # type: ignore[misc]
         def __init__(self, node: NodeId, restored: RestoredState, **more: Any) -> None:
             checker.started(node, restored)
             self._unsent: dict[int, tuple[Outgoing, ...]] = {}

@@ -26,6 +26,7 @@ from loggos.consensus.raft.engine import Raft
 from loggos.consensus.raft.messages import Appended, AppendReply, LeaderAppended, RequestVote, VoteReply
 from loggos.consensus.types import Entry, EntryKind, Membership, Outgoing, Ready, RestoredState
 from loggos.sim.checkers.history import Violation
+from loggos.sim.scenarios.cache_invariants import cache_checked_engine
 from loggos.sim.scenarios.raft_history import EntryTree, Position, position_of
 from loggos.sim.scenarios.vote_counting import VoterIncarnation
 
@@ -256,7 +257,7 @@ def checked_raft(
     """Return a subclass of the Raft implementation `base` whose instances report to one `RaftChecker`."""
     checker = RaftChecker(violations)
 
-    class CheckedRaft(base):  # type: ignore[misc]
+    class CheckedRaft(cache_checked_engine(base)):  # type: ignore[misc]
         def __init__(self, node: NodeId, restored: RestoredState, **more: Any) -> None:
             super().__init__(node, restored, **{"bounds": bounds, **more})
             checker.started(self, restored)
