@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -30,7 +30,7 @@ _NOT_SENT: Final[ChangeResult] = ErrorKind.RETRY, f"{NO_QUORUM}, and nothing was
 _UNKNOWN: Final[ChangeResult] = ErrorKind.UNKNOWN, f"{NO_QUORUM}, and the change may still be applied: check before you retry"
 
 
-class _PendingChange(NamedTuple):
+class _PendingChange(msgspec.Struct, frozen=True):
     change: Command
     done: asyncio.Future[ChangeResult]
     until_s: float | None
@@ -109,8 +109,8 @@ class ChangeSender(BaseLogListener):
     def _advance(self) -> None:
         if self._batch is not None:
             self._check_receipt(self._batch)
-        if self._batch is None and self._queue and self.epoch:
-            self._batch = self._next_batch()
+        if self._batch is None and self._queue and (epoch := self.epoch):
+            self._batch = self._next_batch(epoch)
             self._propose(self._batch)
 
     def _check_receipt(self, batch: ChangeBatch) -> None:
@@ -118,9 +118,10 @@ class ChangeSender(BaseLogListener):
         own = (batch.epoch, batch.serial)
         if receipt.done == own:
             for waiting, result in zip(self._in_flight, receipt.results, strict=True):
-                if waiting.done.done() and isinstance(waiting.change, BeginUpload | AcquireLease) and isinstance(result, int):
+                if not waiting.done.done():
+                    waiting.done.set_result(result)
+                elif isinstance(waiting.change, BeginUpload | AcquireLease) and isinstance(result, int):
                     self.send(ReleaseLease(result))  # The requester has timed out, so nothing else would release this lease.
-                resolve_future(waiting.done, result)
         elif receipt.done > own:  # Another process of this node has replaced this one.
             for waiting in self._in_flight:
                 resolve_future(waiting.done, _UNKNOWN)
@@ -131,7 +132,7 @@ class ChangeSender(BaseLogListener):
         self._batch = None
         self._in_flight = []
 
-    def _next_batch(self) -> ChangeBatch:
+    def _next_batch(self, epoch: int) -> ChangeBatch:
         changes = list[msgspec.Raw]()
         size = 0
         while self._queue and len(changes) < BATCH_CHANGES_MAX and size < BATCH_CHANGES_BYTES:
@@ -139,7 +140,7 @@ class ChangeSender(BaseLogListener):
             changes.append(msgspec.Raw(self._in_flight[-1].change.encoded()))
             size += len(changes[-1])
         self._serial += 1
-        return ChangeBatch(self._context.config.id, self.epoch, self._serial, tuple(changes))
+        return ChangeBatch(self._context.config.id, epoch, self._serial, tuple(changes))
 
     def _propose(self, batch: ChangeBatch) -> None:
         def answered(outcome: Outcome | None) -> None:

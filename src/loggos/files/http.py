@@ -16,18 +16,19 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
+
+import msgspec
 
 from loggos.base.errors import ClientError, FrameError, InternalError
 from loggos.base.interfaces import Buffer, Environment
 from loggos.base.lingering import linger
-from loggos.files.context import resolve_future
 from loggos.files.limits import HTTP_CHUNKS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PARSE_CACHE_SIZE, HTTP_READ_AHEAD_BYTES
 
 logger = logging.getLogger(__name__)
 
 OCTETS: Final = "application/octet-stream"
-_LINE: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])")
+_REQUEST_HEAD: Final = re.compile(r"(?:\r\n)?([A-Z]+) ([^\x00-\x20\x7f]+) HTTP/1\.([01])(.*)", re.DOTALL)
 _HEADERS: Final = re.compile(r"(?:\r\n[!#-'*+.0-9A-Z^-z|~-]+:[^\r\n\x00]*)*")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\r\n]*)?")
 _LENGTH: Final = re.compile(r"[0-9]{1,18}")
@@ -41,7 +42,7 @@ class ClientDisconnected(ClientError):
     """The client closed the connection or stalled in the middle of a request."""
 
 
-class HttpResponse(NamedTuple):
+class HttpResponse(msgspec.Struct, frozen=True):
     """An HTTP response.
 
     `rest` streams more data after `body`, and `size` is the total length if it is known. A ClientError from `rest` aborts the
@@ -70,13 +71,12 @@ class HttpRequest:
     )  # fmt: skip
 
     def __init__(self, connection: HttpConnection, head: bytes) -> None:
-        if (match := _LINE.match(text := head.decode("latin-1"))) is None:
+        if (match := _REQUEST_HEAD.match(head.decode("latin-1"))) is None:
             raise FrameError("Invalid HTTP/1.1 request line")
         self.connection = connection
-        self.method = match[1]
-        self.target = match[2]
-        self.is_http_10 = match[3] == "0"
-        self.headers, self.content_length, self.closes, self.awaits_continue = _headers(text[match.end() :], self.is_http_10)
+        self.method, self.target, minor_version, header_lines = match.groups()
+        self.is_http_10 = minor_version == "0"
+        self.headers, self.content_length, self.closes, self.awaits_continue = _headers(header_lines, self.is_http_10)
         self.has_ended = self.content_length == 0
         self._left = self.content_length or 0  # of the body, or of its chunk
         self._is_after_chunk = self._is_in_trailer = False
@@ -268,8 +268,8 @@ class HttpConnection(asyncio.Protocol):
         self._wake()
 
     def _wake(self) -> None:
-        if self._waiter is not None:
-            resolve_future(self._waiter, None)
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     async def _wait(self) -> None:
         self._waiter = self._loop.create_future()
@@ -281,14 +281,14 @@ class HttpConnection(asyncio.Protocol):
 
     # --- reading and writing ----------------------------------------------------------------------------------------------------
 
-    async def wait_for_data(self) -> None:
+    def wait_for_data(self) -> Awaitable[None]:
         """Wait until data arrives or the connection's state changes. Raises ClientDisconnected if no more data can arrive."""
         if self._has_eof or self.transport.is_closing():
             raise ClientDisconnected
         if self._is_paused:
             self._is_paused = False
             self.transport.resume_reading()
-        await self._wait()
+        return self._wait()
 
     def read_some(self, size: int) -> Buffer:
         """Consume and return up to `size` bytes that have already arrived."""
@@ -387,6 +387,8 @@ class HttpConnection(asyncio.Protocol):
         An unused body is read and discarded, because most clients read the response only after they have sent everything.
         """
         self.is_idle = True
+        if not self._received:
+            await self.wait_for_data()
         while (head := self.read_until(b"\r\n\r\n")) is None:
             if self.peek(1) == b"\x16":
                 raise FrameError("This port speaks plain HTTP, and not TLS: use http:// or webhdfs://")
@@ -397,30 +399,37 @@ class HttpConnection(asyncio.Protocol):
         withholds_body = request.awaits_continue and not request.has_ended
         if request.awaits_continue and request.has_ended:
             self.write([_CONTINUE])  # Without it, botocore misreads the next response on this connection.
-        await self._send(request, reply, request.closes or withholds_body or self._is_last_request)
+        is_chunked = reply.rest is not None and reply.size is None and not request.is_http_10
+        reply_head = _head(reply, request.closes or withholds_body or self._is_last_request, is_chunked)
+        if request.method == "HEAD":
+            self.write([reply_head])
+        elif reply.rest is None:
+            self.write([reply_head, *reply.body])
+        else:
+            await self._stream(reply_head, reply.body, reply.rest, is_chunked)
+        while self._is_write_paused:
+            await self._wait()
         if withholds_body:
             await self._discard_input()  # The client need not wait for 100 Continue (RFC 9110, section 10.1.1).
         elif not request.has_ended:
             await request.skip()
         return not (request.closes or withholds_body or self._is_last_request)
 
-    async def _send(self, request: HttpRequest, reply: HttpResponse, closes: bool) -> None:
-        is_chunked = reply.rest is not None and reply.size is None and not request.is_http_10
+    async def _stream(
+        self, head: bytes, first: Sequence[Buffer], rest: AsyncIterator[Sequence[Buffer]], is_chunked: bool
+    ) -> None:
+        """Send a long response at the pace at which the client reads it."""
         wrapped = _chunk if is_chunked else list
-        has_body = request.method != "HEAD"
-        self.write([_head(reply, closes, is_chunked), *wrapped(reply.body if has_body else ())])
-        if reply.rest is not None and has_body:
-            self.is_streaming = True
-            async for buffers in reply.rest:
-                await asyncio.sleep(0)
-                while self._is_write_paused:
-                    await self._wait()
-                self.write(wrapped(buffers))
-            self.is_streaming = False
-            if is_chunked:
-                self.write([b"0\r\n\r\n"])
-        while self._is_write_paused:
-            await self._wait()
+        self.write([head, *wrapped(first)])
+        self.is_streaming = True
+        async for buffers in rest:
+            await asyncio.sleep(0)
+            while self._is_write_paused:
+                await self._wait()
+            self.write(wrapped(buffers))
+        self.is_streaming = False
+        if is_chunked:
+            self.write([b"0\r\n\r\n"])
 
 
 def _chunk(buffers: Sequence[Buffer]) -> list[Buffer]:

@@ -104,4 +104,4 @@ SIGN_IN_REUSE_MS: Final = 60_000  # then a connection's credentials are verified
 HTTP_IDLE_TIMEOUT_MS: Final = 60_000  # After this, the connection is closed and its upload's lease ends.
 HTTP_CHUNKS_MAX: Final = 256  # separate buffers of a body; more are joined into one
 SMALL_UPLOAD_MS: Final = 250  # An upload that is incomplete after this takes a lease.
-HTTP_PARSE_CACHE_SIZE: Final = 128  # parsed queries and header sets; a client sends the same few for all paths
+HTTP_PARSE_CACHE_SIZE: Final = 128  # parsed parameters and header sets; a client sends the same few for all paths

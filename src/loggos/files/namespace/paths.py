@@ -11,13 +11,14 @@ from loggos.files.limits import PATH_CHARS_MAX, PATH_DEPTH_MAX
 
 SNAPSHOTS: Final = ".snapshot"
 RESERVED: Final = ".reserved"
-_INVALID: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]|/\.{0,2}/|/\.\.?\Z")
+_NAME: Final = r"(?!\.\.?(?:/|\Z))[^/\x00-\x1f\x7f-\x9f]+"  # neither "." nor "..", and without control characters
+_VALID: Final = re.compile(rf"(?:/{_NAME})+/?|/")
 _NEVER_FOUND: Final = re.compile(r"[\x01-\x1f\x7f-\x9f]")  # excludes NUL, which terminates the name in a directory entry
 
 
 def validate(path: str) -> str:
     """Return a client's path without a trailing slash. Raises FilesError if it is invalid or too long."""
-    if not path.startswith("/") or _INVALID.search(path):
+    if not _VALID.fullmatch(path):
         raise FilesError(ErrorKind.PATH, f"Invalid path name Invalid file name: {path}")
     path = path.removesuffix("/") or "/"
     if len(path) > PATH_CHARS_MAX or path.count("/") > PATH_DEPTH_MAX:
@@ -27,16 +28,17 @@ def validate(path: str) -> str:
 
 def validate_for_lookup(path: str) -> str:
     """Validate a path that will not be created. As in Hadoop, `//` means `/`, and an illegal name is simply not found."""
-    if _INVALID.search(path):
+    try:
+        return validate(path)
+    except FilesError:
         path = collapse_slashes(path)
         validate(_NEVER_FOUND.sub("_", path))
         return path.removesuffix("/") or "/"
-    return validate(path)
 
 
 def collapse_slashes(path: str) -> str:
     """Replace consecutive slashes by one slash."""
-    return re.sub("//+", "/", path)
+    return re.sub("//+", "/", path) if "//" in path else path
 
 
 def split(path: str) -> list[str]:

@@ -151,7 +151,7 @@ async def get(call: S3Call) -> HttpResponse:
     lifecycle = decode_lifecycle(await settings.bucket_setting(call.store, call.who.by, call.bucket, stored.LIFECYCLE))
     if not lifecycle.xml:
         raise S3Error(404, "NoSuchLifecycleConfiguration", f"The bucket {call.bucket} has no lifecycle rules")
-    return documents.document(_ROOT, lifecycle.xml)._replace(headers=f"{_MINIMUM_SIZE}: {lifecycle.minimum_size}\r\n")
+    return replace(documents.document(_ROOT, lifecycle.xml), headers=f"{_MINIMUM_SIZE}: {lifecycle.minimum_size}\r\n")
 
 
 async def delete(call: S3Call) -> HttpResponse:

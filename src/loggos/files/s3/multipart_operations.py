@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from loggos.files.context import paced
 from loggos.files.http import HttpResponse
 from loggos.files.limits import PARTS_MAX
@@ -50,7 +52,7 @@ async def create(call: S3Call) -> HttpResponse:
     headers = http_headers.to_store(call.headers) + await tags.to_store(call) + await acl_to_store(call, "CreateMultipartUpload")
     upload_id = await MultipartUploads(call.store).begin(call.who.by, call.bucket, call.key, headers, algorithm, checksum_type)
     response = document("InitiateMultipartUploadResult", Bucket=call.bucket, Key=call.key, UploadId=upload_id)
-    return response._replace(headers=algorithm and f"x-amz-checksum-algorithm: {algorithm}\r\n{_TYPE}: {checksum_type}\r\n")
+    return replace(response, headers=algorithm and f"x-amz-checksum-algorithm: {algorithm}\r\n{_TYPE}: {checksum_type}\r\n")
 
 
 async def upload_part(call: S3Call) -> HttpResponse:

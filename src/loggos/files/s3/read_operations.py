@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from loggos.files.downloads import respond_with_range
 from loggos.files.http import OCTETS, HttpResponse
 from loggos.files.limits import PARTS_MAX
@@ -87,8 +89,13 @@ async def respond_with_object(call: S3Call, info: ObjectInfo) -> HttpResponse:
     if call.request.method == "GET":
         content = await respond_with_range(call.store.files, info.path, info.file, start, end)
     status = 206 if "Content-Range" in headers else 200
-    return content._replace(
-        status=status, content_type=content_type, headers=http_headers.lines(headers), size=end - start, cache_control=caching
+    return replace(
+        content,
+        status=status,
+        content_type=content_type,
+        headers=http_headers.lines(headers),
+        size=end - start,
+        cache_control=caching,
     )
 
 
@@ -121,7 +128,7 @@ async def get_attributes(call: S3Call) -> HttpResponse:
     if not wanted.issubset(attributes):
         raise S3Error(400, "InvalidArgument", f"x-amz-object-attributes is invalid: name some of {', '.join(attributes)}")
     response = document("GetObjectAttributesResponse", *[text for name, text in attributes.items() if name in wanted])
-    return response._replace(headers=f"Last-Modified: {http_headers.date(info.modified_ms // 1000)}\r\n")
+    return replace(response, headers=f"Last-Modified: {http_headers.date(info.modified_ms // 1000)}\r\n")
 
 
 _GET: Final = ("partNumber", *_OVERRIDES, *http_headers.CONDITIONS)

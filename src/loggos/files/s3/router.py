@@ -8,6 +8,8 @@ from collections import Counter, defaultdict
 from copy import copy
 from typing import Final
 
+from msgspec.structs import replace
+
 from loggos.base.errors import ClientError, FrameError, InternalError
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.http import ClientDisconnected, HttpRequest, HttpResponse
@@ -137,7 +139,7 @@ class S3Server:
             logger.exception("S3 request %s failed: %s %.200r", request_id, request.method, request.target.partition("?")[0])
             response = self._reject(S3Error(500, "InternalError", "Internal error: report it with this node's log"), request_id)
         date = http_headers.date(self._clock.wall_ms() // 1000)
-        return response._replace(headers=f"Date: {date}\r\n{headers}{_sandbox(response.content_type)}{response.headers}")
+        return replace(response, headers=f"Date: {date}\r\n{headers}{_sandbox(response.content_type)}{response.headers}")
 
     def _with_addressing_advice(self, error: S3Error, request: HttpRequest) -> S3Error:
         """Explain the errors that a bucket in an unknown host name causes before sign-in, without revealing whether it exists."""
@@ -169,7 +171,7 @@ class S3Server:
         self.errors[error.code] += 1
         response = document("Error", Code=error.code, Message=error.reason, **error.details, RequestId=request_id)
         headers = f"Content-Range: bytes */{error.details['ActualObjectSize']}\r\n" if error.status == 416 else ""
-        return response._replace(status=error.status, headers=headers)
+        return replace(response, status=error.status, headers=headers)
 
     async def _serve(self, call: S3Call, route: Route) -> HttpResponse:
         if self.is_stopping:
@@ -259,7 +261,7 @@ async def _authorize_and_run(call: S3Call, route: Route) -> HttpResponse:
             await call.check_owner(call.bucket, expected)
         response = await route.handler(call)
         if route.name in lifecycle_operations.ANNOUNCING and (expiration := lifecycle_operations.expiration_header(call)):
-            return response._replace(headers=response.headers + expiration)
+            return replace(response, headers=response.headers + expiration)
         return response
     except FilesError as error:
         if error.kind is ErrorKind.ACCESS_DENIED:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from urllib.parse import urlencode
 from xml.etree.ElementTree import Element
 
+from msgspec.structs import replace
+
 from loggos.files.commands import Condition
 from loggos.files.context import paced
 from loggos.files.errors import ErrorKind, FilesError
@@ -54,9 +56,9 @@ async def post_object(call: S3Call) -> HttpResponse:
         url, mark, fragment = redirect.partition("#")
         return HttpResponse(303, headers=f"{receipt}Location: {url}{'&' if '?' in url else '?'}{query}{mark}{fragment}\r\n")
     created = document("PostResponse", Location=call.location, Bucket=call.bucket, Key=call.key, ETag=f'"{etag}"')
-    responses = {"200": HttpResponse(), "201": created._replace(status=201)}
+    responses = {"200": HttpResponse(), "201": replace(created, status=201)}
     response = responses.get(call.headers.get("success_action_status", ""), NO_CONTENT)
-    return response._replace(headers=f"{receipt}Location: {call.location}\r\n")
+    return replace(response, headers=f"{receipt}Location: {call.location}\r\n")
 
 
 async def delete_object(call: S3Call) -> HttpResponse:

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
 import msgspec
+from msgspec.structs import replace
 
 from loggos.files.commands import Caller
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
@@ -50,16 +51,20 @@ def json(value: object, status: int = 200) -> HttpResponse:
     return HttpResponse(status, (msgspec.json.encode(value),), JSON)
 
 
+_TRUE: Final = json({"boolean": True})
+_FALSE: Final = json({"boolean": False})
+
+
 def boolean(value: object) -> HttpResponse:
     """Return the HTTP response `{"boolean": true}` or `{"boolean": false}`, as WebHDFS sends for operations such as DELETE."""
-    return json({"boolean": bool(value)})
+    return _TRUE if value else _FALSE
 
 
 def error_reply(error: FilesError) -> HttpResponse:
     """Return the RemoteException response for an error."""
     remote_exception = {"exception": error.kind.class_name, "javaClassName": error.kind.value, "message": error.reason}
     reply = json({"RemoteException": remote_exception}, _STATUSES.get(error.kind, 403))
-    return reply._replace(headers=_CHALLENGE) if error.kind is ErrorKind.AUTHENTICATION else reply
+    return replace(reply, headers=_CHALLENGE) if error.kind is ErrorKind.AUTHENTICATION else reply
 
 
 def invalid_parameter(name: str, reason: str) -> FilesError:
@@ -77,25 +82,26 @@ def unquote_url(text: str) -> str:
     return text if text.isascii() and "%" not in text else unquote_to_bytes(text.encode("latin-1")).decode(errors="replace")
 
 
-def _pairs(query: str) -> list[tuple[str, str]]:
-    parts = [part.partition("=") for part in query.replace("+", " ").split("&")]
-    return [(unquote_url(name).lower(), unquote_url(value)) for name, _, value in parts]
-
-
 @lru_cache(HTTP_PARSE_CACHE_SIZE)
+def _parameter(text: str) -> tuple[str, str]:
+    """Parse one `name=value` of a query. Most of them recur, also where a path or an offset makes each query different."""
+    name, _, value = text.replace("+", " ").partition("=")
+    return unquote_url(name).lower(), unquote_url(value)
+
+
 def parameters(query: str) -> Mapping[str, str]:
     """Parse a query string into values by lower-case name."""
-    return dict(reversed(_pairs(query)))
+    return dict(map(_parameter, reversed(query.split("&"))))
 
 
 class WebHdfsCall:
-    """One WebHDFS request.
+    """One WebHDFS request, whose `method` and `op` select the operation.
 
     The server sets `by` to the authenticated user, and on a secured node also `session`. Methods that parse a parameter raise
     FilesError if it is invalid.
     """
 
-    __slots__ = ("query", "by", "files", "params", "machine", "op", "path", "request", "session")
+    __slots__ = ("query", "by", "files", "params", "machine", "method", "op", "path", "request", "session")
     by: Caller
 
     def __init__(self, files: FileService, request: HttpRequest, path: str, query: str) -> None:
@@ -108,14 +114,8 @@ class WebHdfsCall:
         self.op = self.text("op").upper()
         check = paths.validate if self.op in ("CREATE", "MKDIRS", "CREATESYMLINK") else paths.validate_for_lookup
         self.path = check(unquote_url(path) or "/")
-
-    @property
-    def method(self) -> str:
-        """The HTTP method that, together with the parameter `op`, selects the WebHDFS operation.
-
-        HEAD counts as GET so that it gets the same redirect, but not in the second request, which follows that redirect.
-        """
-        return "GET" if self.request.method == "HEAD" and SECOND_STEP not in self.params else self.request.method
+        # HEAD counts as GET so that it gets the same redirect, but not in the second request, which follows that redirect.
+        self.method = "GET" if request.method == "HEAD" and SECOND_STEP not in self.params else request.method
 
     @property
     def grants(self) -> PathGrants | None:
@@ -133,7 +133,7 @@ class WebHdfsCall:
 
     def all_values(self, name: str) -> list[str]:
         """Return all non-empty values of a repeated parameter."""
-        return [value for each, value in _pairs(self.query) if each == name and value]
+        return [value for each, value in map(_parameter, self.query.split("&")) if each == name and value]
 
     def required(self, name: str) -> str:
         """Return the value of a parameter that must be present."""
@@ -143,7 +143,9 @@ class WebHdfsCall:
 
     def flag(self, name: str, default: bool = False) -> bool:
         """Parse a boolean parameter."""
-        text = self.text(name).lower()
+        if name not in self.params:
+            return default
+        text = self.params[name].lower()
         if text not in ("", "true", "false"):
             raise invalid_parameter(name, f'Failed to parse "{self.params[name]}" to Boolean.')
         return text == "true" if text else default
@@ -168,8 +170,10 @@ class WebHdfsCall:
 
     def words(self, name: str, known: tuple[str, ...]) -> list[str]:
         """Parse a comma-separated parameter whose values must be among `known`."""
-        words = [word.strip().upper() for word in self.text(name).split(",") if word.strip()]
-        if any(word not in known for word in words):
+        if name not in self.params:
+            return []
+        words = [word.strip().upper() for word in self.params[name].split(",") if word.strip()]
+        if set(words).difference(known):
             raise invalid_parameter(name, f'"{self.params[name]}" is not one of {", ".join(known)}.')
         return words
 

@@ -17,6 +17,8 @@ from functools import lru_cache, partial
 from typing import Final
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from loggos.files.commands import CreateOptions
 from loggos.files.downloads import respond_with_range
 from loggos.files.errors import ErrorKind, FilesError, file_not_found
@@ -185,7 +187,7 @@ async def _open_version(call: WebHdfsCall, start: int, end: int) -> HttpResponse
             return None
     else:
         return None
-    return response._replace(headers=f"X-Loggos-Version: {key.version}\r\n")
+    return replace(response, headers=f"X-Loggos-Version: {key.version}\r\n")
 
 
 async def checksum(call: WebHdfsCall) -> HttpResponse:

@@ -80,7 +80,13 @@ class WebHdfsServer:
         try:
             if not self._files.has_joined.is_set():
                 await self._files.wait_until_joined()
-            return await self._route(request)
+            call = self._parse(request)
+            if isinstance(call, HttpResponse):
+                return call
+            if self._authorizer is not None:
+                return await self._authorizer.serve(call, self._dispatch)
+            call.by = self._authenticator.authenticate(request.connection.peer, call.text("user.name"), call.text("doas"))
+            return await self._dispatch(call)
         except FilesError as refusal:
             self.errors[refusal.kind.class_name] += 1
             return error_reply(refusal)
@@ -91,7 +97,8 @@ class WebHdfsServer:
             logger.exception("WebHDFS request failed: %s %.200r", request.method, redacted(request.target))
             return error_reply(FilesError(ErrorKind.UNKNOWN, f"Internal error ({error!r}): report it with this node's log"))
 
-    async def _route(self, request: HttpRequest) -> HttpResponse:
+    def _parse(self, request: HttpRequest) -> WebHdfsCall | HttpResponse:
+        """Return the call that a request makes, or the response to a request that is not a WebHDFS operation."""
         target = request.target
         headers = request.headers
         if reason := self._origins.rejection_reason(
@@ -107,11 +114,7 @@ class WebHdfsServer:
             )
         if request.method == "OPTIONS":
             return HttpResponse(200, [_METHODS.encode()], "text/plain", f"Allow: {_METHODS.replace(' ', '')}\r\n")
-        call = WebHdfsCall(self._files, request, path[len(PREFIX) :], query)
-        if self._authorizer is not None:
-            return await self._authorizer.serve(call, self._dispatch)
-        call.by = self._authenticator.authenticate(request.connection.peer, call.text("user.name"), call.text("doas"))
-        return await self._dispatch(call)
+        return WebHdfsCall(self._files, request, path[len(PREFIX) :], query)
 
     async def _dispatch(self, call: WebHdfsCall) -> HttpResponse:
         method = call.method
