@@ -107,7 +107,7 @@ class FilesStateMachine(TableStateMachine):
 
     ID = FILES
     LEVEL = 4
-    MIRRORS_MAY_LAG = True  # Reads use barriers, and maintenance runs on timers (node/remote/server.py).
+    MIRRORS_MAY_LAG = True  # Reads use barriers, and maintenance runs on timers (node/remote/burst.py).
     CONSUMES = (
         *(RegistrationLive, RegistrationDraining, RegistrationFenced, LockBound, LockReleased),
         *(NodeDrainChanged, NodeRemoved, NodeReplaced, NodeDataAbandoned, TaskAdmitted, TaskEnded),

@@ -11,8 +11,6 @@ and then everything that the relays receive, in log order.
 - BEGIN, like INTERRUPTED, makes the outcome of all earlier proposals on that connection unknown (safety rule 12).
 - Batches that do not concern a subscriber, such as znode writes, only advance its index and clock. That progress is sent at most
   every REMOTE_PROGRESS_MS, and before the answer to a read barrier. A frame per batch would wake every process for each write.
-- In a *burst* of batches that no subscriber waits for, the node asks for no commit notices, and sends the batches together. Such
-  batches concern no subscriber, or hold other processes' commands for a state machine that sets `MIRRORS_MAY_LAG`.
 - The node's own snapshot takes precedence: it aborts a state transfer, which then restarts.
 - A subscriber that is ahead of this node, because the node restarted from an older snapshot, waits until the node catches up.
 
@@ -34,6 +32,7 @@ from loggos.base.interfaces import Buffer, Environment, Priority, Server
 from loggos.base.limits import REMOTE_CREDIT_BYTES, REMOTE_QUEUE_BYTES_MAX, REMOTE_STATE_TURN_MS
 from loggos.node.alarm import Alarm
 from loggos.node.log_listeners import BaseLogListener
+from loggos.node.remote.burst import BURST_DEFER_MS, Burst
 from loggos.node.remote.codec import (
     LEADER,
     POSITION,
@@ -51,9 +50,6 @@ from loggos.node.wire import frame
 REMOTE_CONNECTIONS_MAX: Final = 64  # subscriber processes per node, including those that are reconnecting
 REMOTE_PROGRESS_MS: Final = 250  # how often a subscriber is sent the index while no command concerns it
 REMOTE_BATCH_BYTES: Final = 4 << 20  # a larger batch is sent to a subscriber in several frames
-BURST_BATCHES_MIN: Final = 16  # more than one request causes, so that a lone request is never delayed
-BURST_GAP_MS_MAX: Final = 10  # a longer pause between two batches ends a burst
-BURST_DEFER_MS: Final = 10  # how long a batch of a burst may wait for others before it is sent
 
 
 class _Relay(BaseLogListener):
@@ -109,7 +105,7 @@ class _Relay(BaseLogListener):
             if is_own or machine in connection.mirrored:
                 encoded = self._encode(outcome, is_own and connection.machines[machine].replies)
                 item = BatchItem(ItemKind.COMMAND, owner, priority, machine, index, len(outcome.codes), command, encoded)
-                self._server.add(connection, item, is_awaited=is_own or not self._may_lag)
+                self._server.add(connection, item, is_urgent=not self._may_lag)
 
     def on_event(self, index: Index, event: Event) -> None:
         for connection in list(self._server.subscribers.values()):
@@ -173,13 +169,13 @@ class LogServer(BaseLogListener):
         self._was_leader = False  # whether the subscribers were last notified that this node leads
         self._items: dict[RemoteConnection, list[Buffer]] = {}  # the unsent ones of the batch that is being applied
         self._items_bytes = 0
-        self._is_awaited = False  # whether a subscriber may be waiting for that batch
+        self._is_urgent = False  # whether that batch is urgent (burst.py)
+        self._is_own = False  # whether a subscriber proposed one of its commands
         self._sent_level = 0  # the feature level of the last batch that was sent
         self._progress_alarm = Alarm(env.loop, self._end_progress_pause)
         self._is_progress_paused = False
         self._behind: dict[int, RemoteConnection] = {}  # by number: the subscribers that were not sent the latest batch
-        self._burst_batches = 0  # how many batches that no subscriber waits for have followed each other closely
-        self._burst_until_s = 0.0  # when the burst ends, unless another batch arrives
+        self._burst = Burst()
         self._flush_alarm = Alarm(env.loop, self._flush)
         replica.subscribe(next(iter(machines)), self)  # for the callbacks that are the same for all state machines
         for machine in machines:
@@ -219,12 +215,13 @@ class LogServer(BaseLogListener):
 
     # --- to the subscribers -----------------------------------------------------------------------------------------------------
 
-    def add(self, connection: RemoteConnection, item: BatchItem, is_awaited: bool = True) -> None:
+    def add(self, connection: RemoteConnection, item: BatchItem, is_urgent: bool = True) -> None:
         """Queue `item`, an applied log command or an event between state machines, for sending to a child process."""
         buffers = encode_item(item)
         self._items.setdefault(connection, []).extend(buffers)
         self._items_bytes += sum(map(len, buffers))
-        self._is_awaited = self._is_awaited or is_awaited
+        self._is_urgent = self._is_urgent or is_urgent
+        self._is_own = self._is_own or item.owner == connection.number
         if self._items_bytes > REMOTE_BATCH_BYTES:
             self._emit(is_done=False, defer=False)
 
@@ -252,14 +249,15 @@ class LogServer(BaseLogListener):
         if level != self._sent_level:
             self._sent_level = level
             self._items = {connection: self._items.get(connection, []) for connection in self.subscribers.values()}
-            self._is_awaited = True
+            self._is_urgent = True
         now_s = self.env.clock.monotonic()
-        self._burst_batches = 0 if self._is_awaited or now_s > self._burst_until_s else self._burst_batches + 1
-        self._burst_until_s = now_s + BURST_GAP_MS_MAX / 1000
-        self._is_awaited = False
+        self._burst.record(now_s, self._is_urgent, self._is_own)
+        if self._is_urgent and now_s < self._burst.peers_lag_until_s and self._was_leader:
+            self.replica.read_barrier(lambda index: None)  # its round of heartbeats carries the commit to the bystanders
+        self._is_urgent = self._is_own = False
         self._behind.update(self.subscribers)
         if self._items:
-            self._emit(is_done=True, defer=self._burst_batches >= BURST_BATCHES_MIN)
+            self._emit(is_done=True, defer=now_s < self._burst.bystander_until_s)
         if self._behind and not self._is_progress_paused:
             self._end_progress_pause()
         if any(self.held.values()):
@@ -269,7 +267,7 @@ class LogServer(BaseLogListener):
 
     def has_waiters(self) -> bool:
         """Return whether the leader should announce each commit to this node at once, for the sake of its child processes."""
-        if self._burst_batches >= BURST_BATCHES_MIN and self.env.clock.monotonic() <= self._burst_until_s:
+        if self.env.clock.monotonic() < self._burst.bystander_until_s:
             return self.replica.outbox.has_sent or self.replica.barriers.has_pending
         return bool(self.subscribers)
 
