@@ -38,7 +38,7 @@ from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import DATA, REBALANCE_LEVEL, CreateTopic
 from loggos.streams.topics.creation import Assignment, TopicSpec, plan_partitions, plan_topic, with_goal
 from loggos.streams.topics.settings import settings_of
-from loggos.streams.topics.table_rows import TOPIC_ID_BYTES, PartitionKey, Replica, Topic
+from loggos.streams.topics.table_rows import TOPIC_ID_BYTES, PartitionKey, Topic
 from loggos.streams.traffic import TrafficByTopic
 from loggos.streams.transactions.coordinator import TransactionCoordinator
 
@@ -121,6 +121,7 @@ class Broker(BaseLogListener):
             # Without a quorum this node may not know the topic yet, and retention must not apply default settings to it.
             self.store.log(*key).detach()
         self.store.on_written = self._on_written
+        self.store.on_status = self._check_own_disk
         self.context.log.subscribe(STREAMS, self)
         self._reconcile_all()
         self._sweep_soon()
@@ -327,7 +328,6 @@ class Broker(BaseLogListener):
             node,
             lambda: self.address_of(node, REPLICAS),
             self.hello,
-            self._on_replica_flushed,
             self._on_link_status,
             self._throttle_delay_s,
             self.check_peer,
@@ -345,15 +345,6 @@ class Broker(BaseLogListener):
         """Return whether the connection to broker `node` broke a moment ago, so that its partitions may soon change leaders."""
         lost_s = self.links[node].lost_s if node in self.links else None
         return lost_s is not None and self.clock.monotonic() - lost_s < LEADER_CHANGE_MS / 1000
-
-    def _on_replica_flushed(self, replica: Replica, remote: RemoteReplica, end: int) -> None:
-        partition = self.partitions.get(remote.partition_id.key)
-        if (
-            partition is not None
-            and partition.leader_state is not None
-            and partition.leader_state.epoch == remote.partition_id.epoch
-        ):
-            partition.on_follower_ack(replica, end)
 
     def _throttle_delay_s(self, node: int, remote: RemoteReplica, size: int) -> float:
         """Return the seconds to wait after sending `size` bytes of the partition `remote` to a follower on broker `node`.
@@ -390,7 +381,6 @@ class Broker(BaseLogListener):
         self.disk_writes += 1
         for connection in self._follower_connections:
             connection.send_acks()
-        self._check_own_disk()
 
     # --- changing topics --------------------------------------------------------------------------------------------------------
 

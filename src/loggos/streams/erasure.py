@@ -143,7 +143,7 @@ class KeyEraser:
         """Return the closed segments whose files have bytes after their last batch, from a truncation or a torn write."""
         found = []
         for segment in log.segments[:-1]:
-            async with self._store.files.use(segment.name.path(log.name)) as file:
+            async with self._store.files.use(segment.path) as file:
                 if await file.size() > segment.size:
                     found.append(segment)
         return found

@@ -170,8 +170,8 @@ class FakeBrokerContext:
     def read_barrier(self, then: Callable[[bool], None]) -> None:
         then(True)
 
-    def feed_soon(self, partition: LocalReplica) -> bool:
-        return False
+    def feed_soon(self, partition: LocalReplica) -> None:
+        asyncio.get_running_loop().call_soon(partition.feed)
 
 
 def payload(random: Random, size_max: int = 300) -> bytes:

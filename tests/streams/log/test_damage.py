@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Iterator
-from typing import Any, cast
+from typing import cast
 
 import msgspec
 import pytest
@@ -19,7 +20,7 @@ from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.remote_replica import RemoteReplica
-from loggos.streams.replicas.wire import PartitionId, ReplicaFrame, encode_follows, encode_leader_log
+from loggos.streams.replicas.wire import PartitionId, RecordsFrame, ReplicaFrame, encode_leader_log
 from loggos.streams.topics.settings import TopicSettings
 from loggos.streams.topics.table_rows import PartitionRow as Row
 from loggos.streams.topics.table_rows import Replica
@@ -39,17 +40,17 @@ def segments(log_host: LogHost) -> list[FileNode]:
 class Way:
     """To another node; remembers what was sent."""
 
+    window_bytes = 1
+
     def __init__(self) -> None:
         self.ends: list[int] = []
 
     def open(self, remote: RemoteReplica) -> None:
         pass
 
-    def has_capacity(self) -> bool:
-        return True
-
-    def send(self, remote: RemoteReplica, follows: int, chunks: list[Any], end: int) -> None:
-        self.ends.append(end)
+    def send(self, remote: RemoteReplica, records: RecordsFrame) -> None:
+        remote.sent = records.end
+        self.ends.append(records.end)
 
     def read_later(self, remote: RemoteReplica) -> None:
         pass
@@ -60,9 +61,9 @@ def test_what_is_damaged_on_disk_is_not_copied(log_host: LogHost) -> None:
         log, home, ways = store.log(TOPIC, 0), FakeBrokerContext(), [Way(), Way()]
         append(log, bytes(100))
         await flushed(log)
-        link = ReplicaLink(log_host.host.process_env(), 2, lambda: None, home.hello, lambda *_: None, lambda _: None)
+        link = ReplicaLink(log_host.host.process_env(), 2, lambda: None, home.hello, lambda _: None)
         for way in ways:
-            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, way)
+            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, way, lambda *_: None)
             copy.sent = 0
             link.read_later(copy)
             await asyncio.sleep(1)
@@ -100,7 +101,7 @@ def test_what_a_connection_has_damaged_is_not_taken(log_host: LogHost) -> None:
         for number in range(2):
             records = bytearray(batch(number, bytes(100)))
             records[100] ^= number
-            come(*frame(ReplicaFrame.RECORDS, place, encode_follows(number, 0), records))
+            come(*frame(ReplicaFrame.RECORDS, place, struct.pack(">qq", number, 0), records))
             assert (log.end, transport.is_aborted) == (1, number == 1)
 
     log_host.run(program)

@@ -31,7 +31,8 @@ def test_writes_return_with_the_space() -> None:
             for log in logs:
                 await flushed(log)
             log_host.host.device.faults.quota_bytes = 20_000
-            refused = []
+            refused, reports = [], []
+            store.on_status = lambda: reports.append(store.is_full)
             for log in logs:
                 log.on_write_error = partial(refused.append, log)
             while not all(log.write_error for log in logs):
@@ -40,6 +41,7 @@ def test_writes_return_with_the_space() -> None:
                         written[number].append(append(log, bytes(1_000)))
                 await asyncio.sleep(0.01)
             assert set(refused) == set(logs) and "space" in logs[0].write_error
+            assert reports[-1]
             ends = [log.flushed for log in logs]
             await asyncio.sleep(5)
             assert [log.flushed for log in logs] == ends and all(log.write_error for log in logs)
@@ -48,6 +50,7 @@ def test_writes_return_with_the_space() -> None:
             for log in logs:
                 await flushed(log)
             assert not any(log.write_error for log in logs)
+            assert not reports[-1]
             assert [await on_disk(log) for log in logs] == written
             return written
 

@@ -54,8 +54,8 @@ class Node:
     def read_barrier(self, then: Callable[[bool], None]) -> None:
         self.learn = then
 
-    def feed_soon(self, partition: LocalReplica) -> bool:
-        return False
+    def feed_soon(self, partition: LocalReplica) -> None:
+        pass
 
     def set_in_sync(self, *in_sync: int, leader: int = 1, epoch: int = 1, change: int = 1) -> None:
         """Set the partition's leader and in-sync replicas, as the metadata log would."""

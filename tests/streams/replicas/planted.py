@@ -57,7 +57,7 @@ class ForgetsAdditions(LeaderState):
 
     def next_isr(self, topics: Topics, full: Collection[int] = (), stalled: Container[int] = ()) -> ChangeIsr | None:
         command = super().next_isr(topics, full, stalled)
-        self._pending.clear()
+        self.set_pending({})
         return command
 
 
@@ -71,9 +71,11 @@ class JoinsAnyTime(LeaderState):
 class KnowsNodes(LeaderState):
     """What a node said once holds for whatever it has later."""
 
-    def on_flushed(self, replica: Replica, end: int) -> None:
+    def on_flushed(self, replica: Replica, end: int) -> bool:
+        known = self.watermark
         for directory in range(10 * replica.node, 10 * replica.node + 9):
             super().on_flushed(Replica(replica.node, directory), end)
+        return self.watermark > known
 
 
 class SaysTooEarly(Model):

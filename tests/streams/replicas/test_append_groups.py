@@ -30,8 +30,8 @@ class Leader(Node):
     def _wake(self, log: PartitionLog) -> None:
         self.requested = log.end
 
-    def feed_soon(self, partition: LocalReplica) -> bool:
-        return self._groups.add(partition)
+    def feed_soon(self, partition: LocalReplica) -> None:
+        self._groups.add(partition)
 
     async def holds(self, batches: int) -> bool:
         """Produce batches, and return whether any is held back."""

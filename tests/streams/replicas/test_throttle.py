@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from typing import cast
 
 import msgspec
 
@@ -14,7 +14,7 @@ from loggos.streams.log.store import PartitionStore
 from loggos.streams.replicas.link import REPLICA_CATCH_UP_PARTITIONS, ReplicaLink
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.throttle import FOLLOWER_RATE, LEADER_RATE, ReplicationThrottle, ThrottleRate, throttle_rates
-from loggos.streams.replicas.wire import COUNT, PartitionId, ReplicaFrame, decode_partition, encode_end
+from loggos.streams.replicas.wire import COUNT, PartitionId, RecordsFrame, ReplicaFrame, decode_partition, encode_end
 from loggos.streams.topics.commands import Topics
 from loggos.streams.topics.settings import TopicSettings
 from loggos.streams.topics.table_rows import BrokerSettings, PartitionRow, Replica, Setting
@@ -48,17 +48,17 @@ def test_what_was_sent_is_forgiven_with_the_time() -> None:
 class Way:
     """To a copy; counts what comes."""
 
+    window_bytes = 1
+
     def __init__(self, link: ReplicaLink) -> None:
         self._link, self.ends = link, list[int]()
 
     def open(self, remote: RemoteReplica) -> None:
         pass
 
-    def has_capacity(self) -> bool:
-        return True
-
-    def send(self, remote: RemoteReplica, follows: int, chunks: list[Any], end: int) -> None:
-        self.ends.append(end)
+    def send(self, remote: RemoteReplica, records: RecordsFrame) -> None:
+        remote.sent = records.end
+        self.ends.append(records.end)
 
     def read_later(self, remote: RemoteReplica) -> None:
         self._link.read_later(remote)
@@ -99,15 +99,13 @@ def test_few_pieces_from_files_are_on_their_way_at_a_time() -> None:
         async def program(store: PartitionStore) -> None:
             ports, follower = log_host.host.process_env(), Follower()
             server = await ports.network.listen(log_host.host.address, 9, lambda: follower)
-            link = ReplicaLink(
-                ports, 2, lambda: (log_host.host.address, 9), FakeBrokerContext().hello, lambda *_: None, lambda _: None
-            )
+            link = ReplicaLink(ports, 2, lambda: (log_host.host.address, 9), FakeBrokerContext().hello, lambda _: None)
             for number in range(5):
                 log = store.log(TOPIC, number)
                 append(log, bytes(100))
                 await flushed(log)
                 log.evict_before(1)
-                link.add(RemoteReplica(PartitionId((TOPIC, number), 1), log, link))
+                link.add(RemoteReplica(PartitionId((TOPIC, number), 1), log, link, lambda *_: None))
             for most in (2, 4, 5):
                 await asyncio.sleep(2)
                 assert follower.records == most
@@ -128,9 +126,7 @@ def test_catching_up_works_on_few_partitions_at_a_time() -> None:
     async def program(store: PartitionStore) -> None:
         ports = log_host.host.process_env()
         server = await ports.network.listen(log_host.host.address, 9, Prompt)
-        link = ReplicaLink(
-            ports, 2, lambda: (log_host.host.address, 9), FakeBrokerContext().hello, lambda *_: None, lambda _: None
-        )
+        link = ReplicaLink(ports, 2, lambda: (log_host.host.address, 9), FakeBrokerContext().hello, lambda _: None)
         logs = [store.log(TOPIC, number) for number in range(6)]
         for log in logs:
             for _ in range(3):
@@ -138,7 +134,7 @@ def test_catching_up_works_on_few_partitions_at_a_time() -> None:
             await flushed(log)
             log.evict_before(log.end)
         for number, log in enumerate(logs):
-            link.add(RemoteReplica(PartitionId((TOPIC, number), 1), log, link))
+            link.add(RemoteReplica(PartitionId((TOPIC, number), 1), log, link, lambda *_: None))
         await asyncio.sleep(5)
         server.close()
 
@@ -159,11 +155,9 @@ def test_a_follower_whose_disk_hangs_is_distinguished_from_a_slow_one() -> None:
             ports, follower, reported = log_host.host.process_env(), Follower(), list[bool]()
             server = await ports.network.listen(log_host.host.address, 9, lambda: follower)
             at = log_host.host.address, 9
-            link = ReplicaLink(
-                ports, 2, lambda: at, FakeBrokerContext().hello, lambda *_: None, lambda link: reported.append(link.is_full)
-            )
+            link = ReplicaLink(ports, 2, lambda: at, FakeBrokerContext().hello, lambda link: reported.append(link.is_full))
             log = store.log(TOPIC, 0)
-            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, link)
+            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, link, lambda *_: None)
             link.add(copy)
             await asyncio.sleep(1)
             for _ in range(3):
@@ -200,11 +194,9 @@ def test_what_is_read_from_files_waits_until_it_may_be_sent() -> None:
             await flushed(log)
             log.evict_before(1)
             pace = lambda node, copy, size: waits_s[0]
-            link = ReplicaLink(
-                log_host.host.process_env(), 2, lambda: None, FakeBrokerContext().hello, lambda *_: None, lambda _: None, pace
-            )
+            link = ReplicaLink(log_host.host.process_env(), 2, lambda: None, FakeBrokerContext().hello, lambda _: None, pace)
             way = Way(link)
-            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, way)
+            copy = RemoteReplica(PartitionId((TOPIC, 0), 1), log, way, lambda *_: None)
             copy.on_opened(0)
             await asyncio.sleep(5)
             assert way.ends == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from types import SimpleNamespace
 
 import msgspec
@@ -13,7 +14,7 @@ from loggos.streams.log.batch_header import header, set_offset_and_epoch
 from loggos.streams.replicas.follower import FollowerConnection
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch, truncation_offset
-from loggos.streams.replicas.wire import LeaderLog, PartitionId, ReplicaFrame, encode_follows, encode_leader_log
+from loggos.streams.replicas.wire import LeaderLog, PartitionId, ReplicaFrame, encode_leader_log
 from loggos.streams.topics.table_rows import PartitionRow as Row
 from loggos.streams.topics.table_rows import Replica
 from tests.streams.log.log_host import TOPIC, FakeBrokerContext, LogHost, batch, flushed, on_disk
@@ -93,7 +94,7 @@ async def copy_from_leader(store, bases):
     receive(ReplicaFrame.HELLO, msgspec.json.encode(FakeBrokerContext(2).hello()))
     receive(ReplicaFrame.OPEN, place, encode_leader_log(0, end, end, [LeaderEpoch(1, 0)]))
     for base in bases:
-        receive(ReplicaFrame.RECORDS, place, encode_follows(log.end, end), batch(base))
+        receive(ReplicaFrame.RECORDS, place, struct.pack(">qq", log.end, end), batch(base))
     await flushed(log)
     assert log.end == end
 

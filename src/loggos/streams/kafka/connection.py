@@ -324,7 +324,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._budget.count(self, -size)
         if chunks:
             self._transport.writelines(chunks)
-        self.resume()
+        if self._is_paused:
+            self.resume()
 
     def pause_writing(self) -> None:
         """Stop taking requests from a Kafka client that is not reading its responses.

@@ -38,14 +38,15 @@ class Validator:
 
     def check(self, records: memoryview, batch: BatchHeader, settings: TopicSettings, connection: object) -> None:
         """Decode a produced batch if the CPU budget allows, and raise KafkaError if it turns out to be malformed."""
-        if batch.codec >= len(CODECS) or (not batch.codec and batch.records == 1):
+        codec = batch.codec
+        if codec >= len(CODECS) or (not codec and batch.records == 1):
             return  # `validate_batch` covers these
-        if has_linked_blocks(records[HEADER_BYTES:], batch.codec):
+        if has_linked_blocks(records[HEADER_BYTES:], codec):
             validate_batch(records, settings)
             raise KafkaError(
                 Code.INVALID_RECORD, "the batch has linked LZ4 blocks, which Java cannot decode: use independent blocks"
             )
-        if settings.loggos_record_validation == FULL or (batch.codec and not has_codecs()):
+        if settings.loggos_record_validation == FULL or (codec and not has_codecs()):
             return
         spent_s = self._spent_s.get(connection, 0.0)
         is_new_connection = spent_s < VALIDATION_CONNECTION_S

@@ -105,7 +105,8 @@ class KafkaServer:
         self._broker = broker
         self._spawner = broker.context.env.spawner
         self._clock = broker.context.env.clock
-        self._throttler = RequestThrottler(broker.machine.quotas, self._clock)
+        self._quotas = broker.machine.quotas  # requests are charged only while some quota is defined
+        self._throttler = RequestThrottler(self._quotas, self._clock)
         catch_up = CatchUp()
         served = [ServedApi(catch_up.applied_to(api)) for api in (apis or [api for module in MODULES for api in module.APIS])]
         self._served = {each.request.key: each for each in served}
@@ -183,7 +184,7 @@ class KafkaServer:
             self._call_handler(served, request, decoded)
         except Exception as error:
             self._fail(served, request, error)
-        if self._throttler.is_needed:
+        if self._quotas.quotas:
             self._throttler.charge_time(request, request.began_s)
 
     def _record_refusal(self, served: ServedApi | None, request: RawRequest, reason: str) -> None:
@@ -228,7 +229,7 @@ class KafkaServer:
     def _respond(self, served: ServedApi, request: RawRequest, version: int, response: Response) -> None:
         chunks = self._encode(served, version, response) if response is not None else []
         self.durations[served.api.name].observe(self._clock.monotonic() - request.began_s)
-        if self._throttler.is_needed:
+        if self._quotas.quotas:
             wait_ms = self._throttler.charge_response(served.api.name, request, response, sum(map(len, chunks)))
             if wait_ms and response is not None:
                 chunks = self._encode(served, version, {**response, "throttle_time_ms": wait_ms})

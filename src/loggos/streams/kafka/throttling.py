@@ -24,11 +24,6 @@ class RequestThrottler:
         self._throttle = QuotaThrottle(quotas)
         self._clock = clock
 
-    @property
-    def is_needed(self) -> bool:
-        """Whether any client quota is defined. If not, requests need not be charged."""
-        return self._throttle.is_needed
-
     def charge_response(self, api: str, request: RawRequest, response: Response, size: int) -> int:
         """Charge a request with a response of `size` bytes to its client's quota. Return the throttle time in milliseconds."""
         if api == "Produce":

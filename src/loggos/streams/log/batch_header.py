@@ -111,6 +111,18 @@ def batches(records: Buffer) -> Iterator[tuple[int, BatchHeader]]:
         at += PREFIX + batch.length
 
 
+def verified_batches(records: memoryview) -> list[tuple[memoryview, BatchHeader]]:
+    """Return the bytes and header of each batch. Raises CorruptRecordsError if one is incomplete or fails its checksum."""
+    found = []
+    while records:
+        batch = header(records)
+        check_crc(records, 0, batch)
+        size = PREFIX + batch.length
+        found.append((records[:size], batch))
+        records = records[size:]
+    return found
+
+
 def check_crc(records: Buffer, at: int, batch: BatchHeader) -> None:
     """Raise CorruptRecordsError if the batch fails its checksum."""
     if crc32c(memoryview(records)[at + _CHECKED_AT : at + PREFIX + batch.length]) != batch.crc:

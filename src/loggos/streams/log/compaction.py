@@ -85,7 +85,7 @@ def is_roll_due(log: PartitionLog, now_ms: int) -> bool:
     """
     if COMPACT not in log.settings.cleanup_policy or not log.segments:
         return False
-    return _is_late(log, log.segments[-1], log.active_first_ms, now_ms)
+    return _is_late(log, log.segments[-1], log.segments[-1].first_ms, now_ms)
 
 
 def _is_late(log: PartitionLog, segment: Segment, first_ms: int, now_ms: int) -> bool:
@@ -254,9 +254,9 @@ class Compaction:
         """
         log = self._log
         last = run[-1]
-        compacted = Segment(SegmentName(run[0].base, last.name.version, last.name.round + 1))
+        compacted = Segment(log.name, SegmentName(run[0].base, last.name.version, last.name.round + 1))
         compacted.written = max([each.written for each in run if each.written is not None], default=None)
-        written = compacted.name.path(log.name) + TEMP_SUFFIX
+        written = compacted.path + TEMP_SUFFIX
         self._is_changed = len(run) > 1
         try:
             await self._write(run, compacted, written)
@@ -264,7 +264,7 @@ class Compaction:
                 ends = {segment: following.base for segment, following in pairwise(log.segments)}
                 is_wanted = COMPACT in log.settings.cleanup_policy and not log.has_pending_truncation
                 if not is_wanted or self._segments.is_held() or any(ends.get(segment) != self._ends[segment] for segment in run):
-                    raise FileNotFoundError(last.name.path(log.name))
+                    raise FileNotFoundError(last.path)
                 if self._is_changed:  # sizes do not show it: fewer records may compress to more bytes
                     log.evict_before(self._ends[last])  # first, or the cache would serve records that the files have lost
                     await self._segments.replace(log, run, compacted, written)

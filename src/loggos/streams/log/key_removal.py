@@ -104,7 +104,7 @@ class KeyRemoval(Compaction):
         """
         for segment in segments:
             if segment not in self._ends:
-                raise FileNotFoundError(segment.name.path(self._log.name))
+                raise FileNotFoundError(segment.path)
             await self._replace([segment])
 
     async def _write(self, run: Sequence[Segment], compacted: Segment, written: str) -> None:

@@ -2,6 +2,7 @@
 
 Four offsets track a batch on its way to a segment. It is appended (`end`), taken by the writer (`submitted`), synced to its
 segment or to the write-ahead journal that all partitions share (`flushed`), and finally stored in its segment (`filed`).
+Until it is taken it waits in the queue `unwritten`, and from then until it is stored in the queue `pending`.
 
 - `append` returns at once, and writer.py writes in groups. A batch is durable once `flushed` has passed it.
 - An appended buffer must not change, because it is sent, written and read without a copy.
@@ -28,7 +29,7 @@ from loggos.streams.log.record_codec import records_of
 from loggos.streams.log.segment import CompactionPass, Segment, SegmentName
 from loggos.streams.log.segment_reader import ReadResult, SegmentReader
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
-from loggos.streams.topics.settings import REPLICATED, TopicSettings
+from loggos.streams.topics.settings import TopicSettings
 
 UNSYNCED_BYTES_MAX: Final = 16 << 20  # per partition: acknowledged from memory and not yet on disk
 UNSYNCED_BATCHES_MAX: Final = 1_000  # the same in batches; they are counted on demand
@@ -69,10 +70,12 @@ class PartitionLog:
         self.epochs: list[LeaderEpoch] = []
         self.producers = Producers()
         self.segments: list[Segment] = []  # only the last one grows
-        self.recent: list[CachedBatch] = []
+        self.recent: list[CachedBatch] = []  # for readers; it ends with the batches of the two queues
+        self.unwritten: list[CachedBatch] = []
+        self.pending: list[CachedBatch] = []
         self.submitted = 0  # batches up to this offset were taken by the writer
         self.filed = 0  # batches up to this offset are in segments; later ones are in the journal and in memory
-        self.unfiled = 0  # the bytes between `filed` and `submitted`
+        self.unfiled = 0  # the bytes in `pending`
         self.truncate_to: int | None = None  # a truncation that has not reached the disk yet
         self.reset_to: int | None = None  # a reset that has not reached the disk yet
         self.compacted: tuple[CompactionPass, ...] = ()  # oldest first
@@ -83,7 +86,7 @@ class PartitionLog:
         self.has_readers = True  # whether consumers and followers read from this replica
         self.write_error = ""  # why nothing may be appended at the moment
         self.on_write_error: Callable[[], None] = _ignore
-        self.on_flushed: Callable[[], None] = _ignore
+        self.on_flushed: Callable[[], None] | None = None
         self.high_watermark: Callable[[], int] = lambda: self.flushed  # the high watermark, up to which records may be deleted
 
     def detach(self) -> None:
@@ -92,7 +95,8 @@ class PartitionLog:
         This breaks their reference cycle, so that both are freed without a full garbage collection, which is rare in a node.
         Retention and compaction pause until another replica object sets the callbacks.
         """
-        self.on_write_error = self.on_flushed = _ignore
+        self.on_write_error = _ignore
+        self.on_flushed = None
         self.high_watermark = _zero_watermark
 
     @property
@@ -122,18 +126,13 @@ class PartitionLog:
         return min(self.start, max(segment_base, self.epochs[0].start))
 
     @property
-    def is_in_memory(self) -> bool:
-        """Whether the topic acknowledges writes from memory, before they are synced."""
-        return self.settings.loggos_durability == REPLICATED
-
-    @property
     def durable_end(self) -> int:
         """The offset up to which this replica may acknowledge records.
 
         That is the synced offset. For a topic that acknowledges from memory it is the log end offset, unless the disk is far
         behind.
         """
-        if not self.is_in_memory or self.write_error:
+        if not self.settings.is_in_memory or self.write_error:
             return self.flushed
         waiting = self.recent[self._recent_index(self.flushed) :]
         is_behind = len(waiting) > UNSYNCED_BATCHES_MAX or sum([len(each.records) for each in waiting]) > UNSYNCED_BYTES_MAX
@@ -151,7 +150,9 @@ class PartitionLog:
         if self.end == self.submitted and not is_held:
             self._wake(self)
         self.end = batch.end
-        self.recent.append(CachedBatch(batch.base, self.end, batch.last_ms, records))
+        cached = CachedBatch(batch.base, self.end, batch.last_ms, records)
+        self.recent.append(cached)
+        self.unwritten.append(cached)
 
     def request_write(self) -> None:
         """Have the batches that were appended with `is_held` written to disk."""
@@ -170,7 +171,11 @@ class PartitionLog:
     def replayed(self, batch: BatchHeader, records: Buffer) -> None:
         """Append a batch that recovery found in the shared write-ahead journal, but not yet in its segment file."""
         self.track_batch(batch, records)
-        self.recent.append(CachedBatch(batch.base, batch.end, batch.last_ms, records))
+        cached = CachedBatch(batch.base, batch.end, batch.last_ms, records)
+        self.recent.append(cached)
+        self.pending.append(cached)
+        if self.segments[-1].first_ms < 0:
+            self.segments[-1].first_ms = batch.last_ms
         self.end = self.submitted = self.flushed = batch.end
         self.unfiled += len(records)
         if self.truncate_to is not None:  # the segment has torn remains of this batch or a later one
@@ -188,8 +193,9 @@ class PartitionLog:
             self.end = end
             self.flushed = min(self.flushed, end)
             self.filed = min(self.filed, end)
-            del self.recent[self._recent_index(end) :]
-            self.unfiled = sum([len(batch.records) for batch in self.pending()])
+            for batches in (self.recent, self.unwritten, self.pending):
+                del batches[bisect_left(batches, end, key=_BASE) :]
+            self.unfiled = sum([len(batch.records) for batch in self.pending])
             self.epochs = [epoch for epoch in self.epochs if epoch.start < end]
             self.compacted = tuple([each for each in self.compacted if each.end <= end])
             self.sparse_end = min(self.sparse_end, end)
@@ -212,6 +218,8 @@ class PartitionLog:
     def reset(self, start: int) -> None:
         """Discard the whole log, and continue with an empty one that starts at the offset `start`."""
         self.recent = []
+        self.unwritten = []
+        self.pending = []
         self.epochs = []
         self.truncate_to = None
         self.unfiled = 0
@@ -235,30 +243,16 @@ class PartitionLog:
         That is so if the log has none, or if the batch would take the active one beyond segment.bytes, segment.ms or
         max.compaction.lag.ms.
         """
-        if self.end <= self.submitted or self.has_pending_truncation:
+        if not self.unwritten:
             return False
         size = self.segments[-1].size + self.unfiled if self.segments else 0
         if not size:
             return not self.segments
-        batch = self.recent[self._recent_index(self.submitted)]
+        batch = self.unwritten[0]
         settings = self.settings
-        age_ms = self._active_age_ms(batch)
+        age_ms = self.segments[-1].span_ms(batch.newest_ms)
         is_old = age_ms > settings.segment_ms or age_ms > settings.max_compaction_lag_ms  # the last segment is not compacted
         return is_old or size + len(batch.records) > settings.segment_bytes
-
-    @property
-    def active_first_ms(self) -> int:
-        """The max timestamp of the active segment's first batch, even if that is not in the file yet; -1 if there is none."""
-        first_ms = self.segments[-1].first_ms if self.segments else -1
-        return self.recent[self._recent_index(self.filed)].newest_ms if first_ms < 0 and self.unfiled else first_ms
-
-    def _active_age_ms(self, batch: CachedBatch) -> int:
-        """Return the milliseconds that the active segment would span with this batch, by timestamps or else write times."""
-        first_ms = self.active_first_ms
-        if first_ms >= 0 and batch.newest_ms >= 0:
-            return batch.newest_ms - first_ms
-        written = self.segments[-1].written
-        return 0 if written is None else written.last_ms - written.first_ms
 
     def _recent_index(self, offset: int) -> int:
         """Return the position, in the in-memory list of recent batches, of the first one that starts at or after `offset`."""
@@ -274,9 +268,9 @@ class PartitionLog:
 
         The caller must write them, because they are not returned again.
         """
-        if self.end <= self.submitted or self.has_pending_truncation or not self.segments:
+        if not self.unwritten or self.has_pending_truncation or not self.segments:
             return ()
-        taken = self.recent[self._recent_index(self.submitted) :]
+        taken = self.unwritten.copy()
         used = self.segments[-1].size + self.unfiled
         size = sum([len(batch.records) for batch in taken])
         bytes_left = self.settings.segment_bytes - used
@@ -285,7 +279,11 @@ class PartitionLog:
         if taken:
             self.submitted = taken[-1].end
             self.unfiled += size
-        if self.submitted < self.end:
+            self.pending += taken
+            del self.unwritten[: len(taken)]
+            if self.segments[-1].first_ms < 0:
+                self.segments[-1].first_ms = self.pending[0].newest_ms
+        if self.unwritten:
             self._wake(self)
         return taken
 
@@ -293,23 +291,21 @@ class PartitionLog:
         """Record that the disk writer has made the batches up to offset `end` durable, unless they were truncated meanwhile."""
         if self.reset_to is None:
             self.flushed = min(end, self.submitted)
-            self.on_flushed()
-
-    def pending(self) -> Sequence[CachedBatch]:
-        """Return the partition's batches that are being written or are only in the write-ahead journal, not in a segment file."""
-        return self.recent[self._recent_index(self.filed) : self._recent_index(self.submitted)]
+            if self.on_flushed is not None:
+                self.on_flushed()
 
     def _unfiled(self) -> Sequence[CachedBatch]:
         """Return all appended batches that have not reached their segment file yet."""
-        return self.recent[self._recent_index(self.filed) :]
+        return self.pending + self.unwritten
 
     def mark_filed(self, segment: Segment, batches: Sequence[CachedBatch]) -> None:
         """Record that these batches are synced to the segment's file."""
         for batch in batches:
             segment.added(batch.base, len(batch.records), batch.newest_ms)
-        if self.reset_to is None:
+        if batches and self.reset_to is None:
             self.filed = min(batches[-1].end, self.submitted)
-            self.unfiled = sum([len(batch.records) for batch in self.pending()])
+            del self.pending[: bisect_left(self.pending, self.filed, key=_BASE)]
+            self.unfiled = sum([len(batch.records) for batch in self.pending])
 
     def evict_before(self, end: int) -> None:
         """Drop the cached batches before the offset `end` from memory, except those that are not in their segment file yet."""

@@ -47,7 +47,7 @@ def restore(log: PartitionLog, saved: PartitionCheckpoint) -> None:
     log.compacted = saved.compacted
     log.sparse_end = saved.sparse_end
     log.epochs = [epoch for epoch in saved.epochs if epoch.start < log.end]
-    log.segments = [Segment.from_summary(summary) for summary in saved.segments]
+    log.segments = [Segment.from_summary(log.name, summary) for summary in saved.segments]
     written = dict(saved.written)
     for segment in log.segments:
         segment.written = written.get(segment.name)
@@ -71,13 +71,13 @@ async def recover(log: PartitionLog, files: FileCache, names: Sequence[SegmentNa
     log.segments = []
     last_known = max(known, default=None)
     for position, name in enumerate(names):
-        segment = Segment.from_summary(known[name]) if name in known else Segment(name)
+        segment = Segment.from_summary(log.name, known[name]) if name in known else Segment(log.name, name)
         segment.written = written.get(name)
         log.segments.append(segment)
         until = names[position + 1].base if position + 1 < len(names) else _ENDLESS
         if name not in known or name == last_known:
             await log.reader.index(segment)
-            async with files.use(name.path(log.name)) as file:
+            async with files.use(segment.path) as file:
                 is_whole = await _SegmentScan(log, segment, until).run(file)
             if name in known and segment.size > known[name].size:
                 segment.written = None  # it grew after the checkpoint, at an unknown time
@@ -103,7 +103,7 @@ def replay(log: PartitionLog, entry: JournalEntry) -> None:
         return
     if entry.follows > log.end:
         reason = f"the log ends at offset {log.end}, but the journal continues from {entry.follows}"
-        raise DamageError(log.segments[-1].name.path(log.name), log.segments[-1].size, reason)
+        raise DamageError(log.segments[-1].path, log.segments[-1].size, reason)
     for chunk in entry.chunks:
         for at, batch in batches(chunk):
             if batch.base >= log.end:

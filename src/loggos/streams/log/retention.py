@@ -62,5 +62,5 @@ def _retained_segments(log: PartitionLog) -> Iterator[_RetainedSegment]:
         closed = segments[position - 1]
         yield _RetainedSegment(segments[position].base, closed.size, closed.time_ms)
     active = segments[-1]
-    newest_ms = max([active.newest_ms, *[batch.newest_ms for batch in log.pending()]])
+    newest_ms = max([active.newest_ms, *[batch.newest_ms for batch in log.pending]])
     yield _RetainedSegment(log.submitted, active.size + log.unfiled, newest_ms if newest_ms >= 0 else active.time_ms)

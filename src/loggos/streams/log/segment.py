@@ -162,13 +162,15 @@ class Segment:
     """The in-memory state of a segment.
 
     `size` is the number of valid bytes, all of which are on disk. `index` is None until segment_reader.py loads it, and until
-    then `entries` is the number of index entries. `saved` is the number of entries in the index file.
+    then `entries` is the number of index entries. `saved` is the number of entries in the index file. `first_ms` is the max
+    timestamp of its first batch, even if that is so far only in the write-ahead journal.
     """
 
-    __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "saved", "size", "written")
+    __slots__ = ("entries", "first_ms", "index", "name", "newest_ms", "path", "saved", "size", "written")
 
-    def __init__(self, name: SegmentName) -> None:
+    def __init__(self, partition: str, name: SegmentName) -> None:
         self.name = name
+        self.path = name.path(partition)
         self.size = 0
         self.entries = 0
         self.saved = 0
@@ -177,9 +179,9 @@ class Segment:
         self.written: WriteTimes | None = None
 
     @classmethod
-    def from_summary(cls, summary: SegmentSummary) -> Segment:
+    def from_summary(cls, partition: str, summary: SegmentSummary) -> Segment:
         """Create a segment from what the recovery checkpoint stores about it, without loading its index."""
-        segment = cls(summary.name)
+        segment = cls(partition, summary.name)
         segment.size, segment.first_ms, segment.newest_ms, segment.entries = summary[1:]
         segment.saved = segment.entries
         segment.index = None
@@ -199,6 +201,12 @@ class Segment:
         """
         return self.written.last_ms if self.newest_ms < 0 and self.written is not None else self.newest_ms
 
+    def span_ms(self, newest_ms: int) -> int:
+        """Return the time that the segment would span with a batch of this max timestamp, or else by its write times."""
+        if self.first_ms >= 0 and newest_ms >= 0:
+            return newest_ms - self.first_ms
+        return 0 if self.written is None else self.written.last_ms - self.written.first_ms
+
     def record_write(self, now_ms: int) -> None:
         """Record that a batch without a timestamp was written at `now_ms`, so that retention can still tell the segment's age."""
         self.written = WriteTimes(now_ms if self.written is None else self.written.first_ms, now_ms)
@@ -206,7 +214,7 @@ class Segment:
     def summary(self) -> SegmentSummary:
         """Return what the recovery checkpoint stores about this segment."""
         entries = self.entries if self.index is None else len(self.index.offsets)
-        return SegmentSummary(self.name, self.size, self.first_ms, self.newest_ms, entries)
+        return SegmentSummary(self.name, self.size, self.first_ms if self.size else -1, self.newest_ms, entries)
 
     def added(self, offset: int, size: int, newest_ms: int) -> None:
         """Update the segment's size, timestamps and index for an appended batch with this base offset, size and max timestamp."""

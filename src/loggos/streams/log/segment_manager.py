@@ -65,7 +65,7 @@ class SegmentManager:
         name = SegmentName(base, self.version)
         self.version += 1
         self._files.release(await self._files.acquire(name.path(log.name), create=True))
-        return Segment(name)
+        return Segment(log.name, name)
 
     async def apply_truncations(self, logs: Sequence[PartitionLog]) -> None:
         """Make the pending truncations of these logs durable, by creating an empty segment at each truncation offset.
@@ -104,7 +104,7 @@ class SegmentManager:
 
     async def replace(self, log: PartitionLog, old: Sequence[Segment], new: Segment, written: str) -> None:
         """Replace adjacent segments with a compacted one. `written` is the temporary path of its complete, synced file."""
-        await self._disk.rename(written, new.name.path(log.name))
+        await self._disk.rename(written, new.path)
         await self._disk.sync_dir(self._directory)
         first = log.segments.index(old[0])
         log.segments[first : first + len(old)] = [new]

@@ -41,7 +41,7 @@ class SegmentReader:
 
     async def headers(self, segment: Segment, position: int) -> AsyncGenerator[tuple[int, BatchHeader], None]:
         """Yield the position and header of each batch from this position on. Raises FileNotFoundError if the file is gone."""
-        async with self._files.use(segment.name.path(self._partition)) as file:
+        async with self._files.use(segment.path) as file:
             data = b""
             start = position
             while position < segment.size:
@@ -122,7 +122,7 @@ class SegmentReader:
         data = memoryview(b"")
         first = -1  # the position in `data` of the first batch to return
         end = offset
-        async with self._files.use(segment.name.path(self._partition)) as file:
+        async with self._files.use(segment.path) as file:
             while position + at < segment.size:
                 size = (
                     int.from_bytes(data[at + LENGTH_AT : at + PREFIX], "big") + PREFIX

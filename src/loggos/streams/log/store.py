@@ -52,7 +52,9 @@ class PartitionStore:
         self._checkpoint = CheckpointFile(env.disk, DIRECTORY)
         self._journal = SharedJournal(env.disk, DIRECTORY, journal_bytes)
         self._segments = SegmentManager(env.disk, DIRECTORY, self.files, self._checkpoint)
-        self._writer = PartitionWriter(env, self.files, self._segments, self._journal, self._on_written, recent_bytes)
+        self._writer = PartitionWriter(
+            env, self.files, self._segments, self._journal, self._on_written, lambda: self.on_status(), recent_bytes
+        )
         self._logs: dict[str, PartitionLog] = {}
         self._damages: dict[PartitionLog, DamageError] = {}
         self._journal_damage: DamageError | None = None
@@ -61,6 +63,7 @@ class PartitionStore:
         self.compacting = asyncio.Lock()  # held while the segments of a partition are rewritten
         self._is_closing = False
         self.on_written: Callable[[], None] = lambda: None  # called after each group of writes
+        self.on_status: Callable[[], None] = lambda: None  # called after a group that may have changed `is_full`
 
     async def open(self) -> None:
         """Recover all partitions and start the background tasks.
@@ -157,6 +160,7 @@ class PartitionStore:
         """
         for log in self._damages:
             log.truncate_to = log.submitted = log.filed
+            log.pending = []
             log.unfiled = 0
         if self._damages:
             await self._segments.apply_truncations(list(self._damages))

@@ -15,7 +15,9 @@ import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+import msgspec
 
 from loggos.base.errors import OutOfSpaceError
 from loggos.base.interfaces import Environment
@@ -52,7 +54,7 @@ def _can_roll(log: PartitionLog) -> bool:
     return bool(log.segments) and log.segments[-1].size > 0 and not log.unfiled and not log.has_pending_truncation
 
 
-class _SegmentWrite(NamedTuple):
+class _SegmentWrite(msgspec.Struct, frozen=True):
     """One pending disk write: record batches of a partition, and the segment and open file to which they are appended."""
 
     log: PartitionLog
@@ -65,7 +67,8 @@ class PartitionWriter:
     """The background task that writes the appended batches of all partitions of a node to disk, by group commit.
 
     `written(logs)` is called when batches of these logs have reached the disk, or have moved from the shared write-ahead journal
-    to their segments. `recent_max` is the size in bytes of the cache of recent batches.
+    to their segments. `on_status()` is called after a group that may have changed `is_full`. `recent_max` is the size in bytes of
+    the cache of recent batches.
     """
 
     def __init__(
@@ -75,6 +78,7 @@ class PartitionWriter:
         segments: SegmentManager,
         journal: SharedJournal,
         written: Callable[[Sequence[PartitionLog]], None],
+        on_status: Callable[[], None],
         recent_max: int,
     ) -> None:
         self._env = env
@@ -82,6 +86,7 @@ class PartitionWriter:
         self._segments = segments
         self._journal = journal
         self._written = written
+        self._on_status = on_status
         self._recent_max = recent_max
         self._dirty: dict[PartitionLog, None] = {}
         self._woken = asyncio.Event()
@@ -136,6 +141,7 @@ class PartitionWriter:
         self._dirty = {}
         self._write_ticks = 0
         self._groups += 1
+        was_out_of_space = bool(self._out_of_space)
         if self._rolls:
             await self._roll_requested()
         if self._wipes:
@@ -144,8 +150,11 @@ class PartitionWriter:
             await self._write(dirty)
         except OutOfSpaceError as error:
             self._mark_out_of_space([log for log in dirty if log.flushed < log.end or log.has_pending_truncation], str(error))
+        was_hung = self._write_ticks >= REPLICA_STALL_CHECKS_MAX
         self._write_ticks = None
         self._written(dirty)
+        if was_hung or was_out_of_space or self._out_of_space:
+            self._on_status()
 
     async def close(self) -> None:
         """Write the record batches that all partitions have appended so far to disk, and stop. Later ones are never written."""
@@ -183,11 +192,11 @@ class PartitionWriter:
             raise OutOfSpaceError("the disk is nearly full, and the rest is for the cluster log: free space or delete records")
         if out_of_space:
             await self._retry_writes(out_of_space)
-        full = [log for log in dirty if log.needs_segment()]
+        full = [log for log in dirty if log.needs_segment() and not log.has_pending_truncation]
         if full:
             async with self.claim(full):
                 await self._write_segments(full)
-                await self._segments.roll([log for log in full if log.needs_segment()])
+                await self._segments.roll([log for log in full if log.needs_segment() and not log.has_pending_truncation])
         taken, journaled, alone = self._take(dirty)
         if not journaled or not alone:
             await (self._write_journal(journaled) if journaled else self._claim_and_write(alone))
@@ -389,9 +398,9 @@ class PartitionWriter:
                     await write
                 except OutOfSpaceError as error:
                     full = error
-                    self._files.release(job.held)
                 else:
-                    self._finish_write(job)
+                    job.log.mark_filed(job.segment, job.batches)
+                self._files.release(job.held)
         if full is not None:
             raise full
 
@@ -414,7 +423,8 @@ class PartitionWriter:
                 is_done = False
         for job in written:
             await job.held.file.sync()
-            self._finish_write(job)
+            self._files.release(job.held)
+            job.log.mark_filed(job.segment, job.batches)
             self._track_cached(job.log, job.log.filed, 0)  # the batches may have stayed in memory only for this
         return is_done
 
@@ -423,13 +433,9 @@ class PartitionWriter:
         for log in logs:
             if log.unfiled:
                 segment = log.segments[-1]
-                await log.reader.index(segment)
-                held = await self._files.acquire(segment.name.path(log.name))
+                if segment.index is None:
+                    await log.reader.index(segment)
+                held = await self._files.acquire(segment.path)
                 held.file.keep_cached = log.has_readers
-                found.append(_SegmentWrite(log, segment, held, log.pending()))
+                found.append(_SegmentWrite(log, segment, held, log.pending.copy()))
         return found
-
-    def _finish_write(self, job: _SegmentWrite) -> None:
-        self._files.release(job.held)
-        if job.batches:
-            job.log.mark_filed(job.segment, job.batches)

@@ -38,11 +38,6 @@ class QuotaThrottle:
         self._quotas = quotas
         self._usage: dict[tuple[QuotaType, Entity], _Usage] = {}
 
-    @property
-    def is_needed(self) -> bool:
-        """Whether any client quota is defined. If not, usage need not be tracked."""
-        return len(self._quotas.quotas) > 0
-
     def charge(self, limit: QuotaType, identity: ClientIdentity, amount: float, now_s: float) -> int:
         """Add `amount` to a client's usage of the quota type `limit`, and return the client's throttle time in milliseconds."""
         found = self._quotas.limit(limit, identity)

@@ -28,12 +28,11 @@ class AppendGroups:
         self._hold: asyncio.TimerHandle | None = None
         self._uncommitted = 0  # partitions of the group that holds
 
-    def add(self, partition: LocalReplica) -> bool:
-        """Add a partition to the next group, and return whether that group is held back."""
+    def add(self, partition: LocalReplica) -> None:
+        """Add a partition to the next group."""
         if not self._next and self._hold is None:
             self._loop.call_soon(self._start, 0)
         self._next[partition] = None
-        return self._hold is not None
 
     def _start(self, answered: int) -> None:
         """Start a group. The `answered` producers of the group that held it count as waiting, since they are about to send."""

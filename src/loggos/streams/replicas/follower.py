@@ -21,7 +21,7 @@ from loggos.base.interfaces import Buffer
 from loggos.base.limits import REPLICA_FRAME_BYTES_MAX
 from loggos.node.bulk_frames import BulkFrameReader
 from loggos.node.wire import frame
-from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, batches, check_crc
+from loggos.streams.log.batch_header import BatchHeader, CorruptRecordsError, verified_batches
 from loggos.streams.log.partition_log import PartitionLog
 from loggos.streams.replicas.partition import LocalReplica
 from loggos.streams.replicas.wire import (
@@ -32,10 +32,10 @@ from loggos.streams.replicas.wire import (
     PartitionId,
     ReplicaFrame,
     decode_end,
-    decode_follows,
     decode_hello,
     decode_leader_log,
     decode_partition,
+    decode_records,
     encode_end,
 )
 from loggos.streams.topics.table_rows import PartitionKey
@@ -151,12 +151,12 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self._frames.size_max = REPLICA_FRAME_BYTES_MAX
             self.send_welcome()
             return
+        if kind is ReplicaFrame.RECORDS:
+            self._append(*decode_records(body))
+            return
         partition_id, rest = decode_partition(body)
         if kind is ReplicaFrame.OPEN:
             self._open(partition_id, decode_leader_log(rest))
-        elif kind is ReplicaFrame.RECORDS:
-            self._count += 1
-            self._append(partition_id, rest)
         elif kind in (ReplicaFrame.WATERMARK, ReplicaFrame.READ_LEASE):
             self._on_watermark(kind, partition_id, decode_end(rest))
         else:
@@ -215,8 +215,8 @@ class FollowerConnection(asyncio.BufferedProtocol):
             and self._opened.get(partition_id.key) == partition_id
         )
 
-    def _append(self, partition_id: PartitionId, rest: memoryview) -> None:
-        follows, watermark, records = decode_follows(rest)
+    def _append(self, partition_id: PartitionId, follows: int, watermark: int, records: memoryview) -> None:
+        self._count += 1
         partition = self._broker.partitions[partition_id.key] if self._is_open(partition_id) else None
         # Compaction leaves gaps between offsets, so only `follows` can show that a message is missing.
         if partition is None or follows != partition.log.end:
@@ -226,9 +226,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
             self.send_acks()
             return
         log = partition.log
-        for at, batch in batches(records):
-            check_crc(records, at, batch)
-            whole = records[at : at + batch.size]
+        for whole, batch in verified_batches(records):
             if batch.base < log.end:
                 _append_across_start(log, whole, batch)
             else:
@@ -237,7 +235,7 @@ class FollowerConnection(asyncio.BufferedProtocol):
             log.sparse_end = max(log.sparse_end, watermark)
         partition.update_watermark(watermark)
         self._pending_acks.append(_PendingAck(partition_id, log, log.end, self._count))
-        if log.is_in_memory:
+        if log.settings.is_in_memory:
             self.send_acks()
 
     def _reject(self, partition_id: PartitionId) -> None:

@@ -31,18 +31,24 @@ class LeaderState:
         self.is_watermark_current = False  # whether the whole maximal ISR has confirmed this epoch's start
         self._ends: dict[Replica, int] = {}
         self._pending: dict[Replica, int] = {}  # proposed ISR additions, with their broker epochs
+        self.maximal_isr = row.isr  # the committed ISR, and those additions
 
-    @property
-    def maximal_isr(self) -> tuple[Replica, ...]:
-        """The committed ISR, plus the replicas whose addition has been proposed but is not committed yet."""
+    def set_pending(self, pending: dict[Replica, int]) -> None:
+        """Set the proposed ISR additions that are not committed yet, with their broker epochs."""
+        self._pending = pending
         # An addition can be committed, and that replica elected, before this leader sees either. So it must have every record
         # that is acknowledged from the proposal on (KIP-497).
-        return tuple(dict.fromkeys((*self.row.isr, *self._pending))) if self._pending else self.row.isr
+        self.maximal_isr = tuple(dict.fromkeys((*self.row.isr, *pending))) if pending else self.row.isr
 
-    def on_flushed(self, replica: Replica, end: int) -> None:
-        """Record that a replica, which may be the leader's own, is durable up to offset `end`, and advance the high watermark."""
+    def on_flushed(self, replica: Replica, end: int) -> bool:
+        """Record that a replica, which may be the leader's own, is durable up to offset `end`.
+
+        Return whether that has advanced the high watermark, which only the slowest replica does.
+        """
+        known = self.watermark
         self._ends[replica] = end
         self._advance_watermark()
+        return self.watermark > known
 
     def end_of(self, replica: Replica) -> int:
         """Return the log end offset that this replica has acknowledged in this leader epoch, or -1 if there is none."""
@@ -55,9 +61,9 @@ class LeaderState:
         forgotten.
         """
         assert row.leader_epoch == self.epoch
-        if row.epoch != self.row.epoch:
-            self._pending.clear()
+        pending = self._pending if row.epoch == self.row.epoch else {}
         self.row = row
+        self.set_pending(pending)
         self._advance_watermark()
 
     def _advance_watermark(self) -> None:
@@ -77,14 +83,12 @@ class LeaderState:
         live = topics.live_replicas(self.row.topic)
         # A timeout is no reason to forget an addition, which may still be committed. The end of its broker epoch is one, because
         # the proposal names that epoch.
-        self._pending = {
-            replica: broker_epoch for replica, broker_epoch in self._pending.items() if live.get(replica) == broker_epoch
-        }
+        self.set_pending({replica: epoch for replica, epoch in self._pending.items() if live.get(replica) == epoch})
         self._advance_watermark()
         for replica, broker_epoch in live.items():
             is_wanted = replica.node in self.row.replicas and replica.node not in full and replica.node not in stalled
             if is_wanted and replica not in self.row.isr and self._may_join(replica):
-                self._pending[replica] = broker_epoch
+                self.set_pending({**self._pending, replica: broker_epoch})
         removed = self._blocked_by_disk(full, live, stalled) if full else []
         if stalled:
             removed += [replica for replica in self.row.isr if replica.node in stalled]

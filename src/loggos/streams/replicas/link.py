@@ -21,19 +21,20 @@ from loggos.base.errors import PeerError
 from loggos.base.interfaces import Buffer, Environment
 from loggos.base.limits import REPLICA_LAG_CHECKS_MAX, REPLICA_PIECE_BYTES, REPLICA_STALL_CHECKS_MAX
 from loggos.node.wire import FrameReader, frame
-from loggos.streams.log.batch_header import CorruptRecordsError, batches, check_crc
+from loggos.streams.log.batch_header import CorruptRecordsError, verified_batches
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.wire import (
+    COUNT,
     PROTOCOL,
     BrokerHello,
+    RecordsFrame,
     ReplicaFrame,
-    decode_count,
     decode_end,
     decode_hello,
     decode_partition,
     encode_end,
-    encode_follows,
     encode_leader_log,
+    unpack,
 )
 from loggos.streams.topics.table_rows import PartitionKey, Replica
 
@@ -60,7 +61,6 @@ class ReplicaLink(asyncio.Protocol):
 
     - `address()` returns the node's replication address, or None if its broker is not live.
     - `hello()` returns this broker's handshake message.
-    - `on_ack(replica, remote, end)` is called when the follower acknowledges an offset.
     - `on_status(link)` is called when the follower's ability to write (`is_full`) may have changed.
     - `throttle(node, remote, size)` charges `size` bytes of catch-up traffic, and returns the seconds to wait.
     - `check_peer(welcome)` raises PeerError if the follower is not a member of the cluster.
@@ -72,7 +72,6 @@ class ReplicaLink(asyncio.Protocol):
         node: int,
         address: Callable[[], tuple[str, int] | None],
         hello: Callable[[], BrokerHello],
-        on_ack: Callable[[Replica, RemoteReplica, int], None],
         on_status: Callable[[ReplicaLink], None],
         throttle: Callable[[int, RemoteReplica, int], float] = lambda node, remote, size: 0.0,
         check_peer: Callable[[BrokerHello], None] = lambda welcome: None,
@@ -92,7 +91,6 @@ class ReplicaLink(asyncio.Protocol):
         self._address = address
         self._hello = hello
         self._check_peer = check_peer
-        self._on_ack = on_ack
         self._on_status = on_status
         self._throttle = throttle
         self._catching_up = asyncio.Semaphore(REPLICA_CATCH_UP_PARTITIONS)
@@ -104,7 +102,8 @@ class ReplicaLink(asyncio.Protocol):
         # the follower's ISR entry, for topics with loggos.durability=synced and for those with loggos.durability=replicated
         self._replicas: tuple[Replica, Replica] | None = None
         self._sent: deque[_Sent] = deque()
-        self._sent_bytes = self._sent_count = self._flushed_count = 0
+        self.window_bytes = REPLICA_WINDOW_BYTES
+        self._sent_count = self._flushed_count = 0
         self._out: list[Buffer] = []
         self._broken = asyncio.Event()
         env.spawner.spawn(self._keep_connected(), f"link-{node}")
@@ -163,7 +162,8 @@ class ReplicaLink(asyncio.Protocol):
         self._replicas = None
         self._sent.clear()
         self._out.clear()  # the next connection must begin with HELLO
-        self._sent_bytes = self._sent_count = self._flushed_count = 0
+        self.window_bytes = REPLICA_WINDOW_BYTES
+        self._sent_count = self._flushed_count = 0
         for remote in self.remotes.values():
             remote.sent = None
         self._broken.set()
@@ -174,9 +174,12 @@ class ReplicaLink(asyncio.Protocol):
             self._transport.abort()
 
     def _send_frame(self, kind: ReplicaFrame, *body: Buffer) -> None:
+        self._post(frame(kind, *body))
+
+    def _post(self, chunks: list[Buffer]) -> None:
         if not self._out:
             self._env.loop.call_soon(self._flush)
-        self._out += frame(kind, *body)
+        self._out += chunks
 
     def _flush(self) -> None:
         out, self._out = self._out, []
@@ -229,7 +232,7 @@ class ReplicaLink(asyncio.Protocol):
         if not self._is_up or kind is ReplicaFrame.WELCOME:
             self._handle_welcome(kind, body)
         elif kind is ReplicaFrame.FLUSHED:
-            self._on_flushed(decode_count(body))
+            self._on_flushed(*unpack(COUNT, body))
         elif kind in (ReplicaFrame.OPENED, ReplicaFrame.REFUSED, ReplicaFrame.READABLE):
             partition_id, rest = decode_partition(body)
             remote = self.remotes.get(partition_id.key)
@@ -241,7 +244,7 @@ class ReplicaLink(asyncio.Protocol):
                 remote.readable_from = decode_end(rest)
                 remote.readable_s = self._env.clock.monotonic()
             else:
-                self._on_ack(self._replica_of(remote), remote, decode_end(rest))
+                remote.on_ack(self._replica_of(remote), decode_end(rest))
                 remote.on_opened(decode_end(rest))
         else:
             raise PeerError(f"a follower sent {kind.name}")
@@ -265,16 +268,16 @@ class ReplicaLink(asyncio.Protocol):
 
     def _replica_of(self, remote: RemoteReplica) -> Replica:
         assert self._replicas is not None
-        return self._replicas[remote.log.is_in_memory]
+        return self._replicas[remote.log.settings.is_in_memory]
 
     def _on_flushed(self, count: int) -> None:
         if not self._flushed_count < count <= self._sent_count:
             raise PeerError(f"a follower acknowledged {count} frames, but {self._sent_count} were sent")
         reached: dict[RemoteReplica, int] = {}
-        had_capacity = self.has_capacity()
+        was_window_full = self.window_bytes <= 0
         for _ in range(count - self._flushed_count):
             sent = self._sent.popleft()
-            self._sent_bytes -= sent.size
+            self.window_bytes += sent.size
             # A handshake since then may have truncated these records, so they must not raise the high watermark.
             if sent.generation == sent.remote.generation:
                 reached[sent.remote] = sent.end
@@ -283,8 +286,8 @@ class ReplicaLink(asyncio.Protocol):
         self._progress.set()
         for remote, end in reached.items():
             if remote.sent is not None and self.remotes.get(remote.partition_id.key) is remote:
-                self._on_ack(self._replica_of(remote), remote, end)
-        if self.has_capacity() and not had_capacity:  # replicas wait only while the window is full
+                remote.on_ack(self._replica_of(remote), end)
+        if was_window_full and self.window_bytes > 0:  # replicas wait only while the window is full
             for remote in list(self.remotes.values()):
                 remote.feed()
 
@@ -319,19 +322,13 @@ class ReplicaLink(asyncio.Protocol):
                 encode_leader_log(remote.start, log.end, log.high_watermark(), log.epochs),
             )
 
-    def has_capacity(self) -> bool:
-        """Return whether few enough bytes are unacknowledged to send more records."""
-        return self._sent_bytes < REPLICA_WINDOW_BYTES
-
-    def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
-        """Send the record batches `chunks` to the follower replica `remote`. They cover the offsets from `follows` to `end`."""
-        size = sum(map(len, chunks))
-        self._sent.append(_Sent(remote, remote.generation, end, size))
-        self._sent_bytes += size
+    def send(self, remote: RemoteReplica, records: RecordsFrame) -> None:
+        """Send record batches to the follower replica `remote`, and advance its `sent` past them."""
+        remote.sent = records.end
+        self._sent.append(_Sent(remote, remote.generation, records.end, records.size))
         self._sent_count += 1
-        self._send_frame(
-            ReplicaFrame.RECORDS, remote.partition_id.packed(), encode_follows(follows, remote.log.high_watermark()), *chunks
-        )
+        self.window_bytes -= records.size
+        self._post(records.chunks)
 
     def send_watermark(self, kind: ReplicaFrame, remote: RemoteReplica) -> None:
         """Send the partition's high watermark in a READ_LEASE or WATERMARK message, if the follower is connected."""
@@ -394,8 +391,7 @@ class ReplicaLink(asyncio.Protocol):
         try:
             found = await remote.log.read(remote.sent, REPLICA_PIECE_BYTES, remote.log.flushed)
             for chunk in found.chunks:
-                for at, batch in batches(chunk):
-                    check_crc(chunk, at, batch)
+                verified_batches(memoryview(chunk))
         except CorruptRecordsError as error:
             logger.error("%s is damaged on this disk after offset %s, and is not copied: %s", remote.log.name, remote.sent, error)
             if generation == remote.generation:

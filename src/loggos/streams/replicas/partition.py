@@ -35,7 +35,7 @@ from loggos.streams.replicas.link import ReplicaLink
 from loggos.streams.replicas.read_leases import READ_LEASE_S, UNUSED_S, ReadLease
 from loggos.streams.replicas.remote_replica import RemoteReplica
 from loggos.streams.replicas.watermark_and_truncation import truncation_offset
-from loggos.streams.replicas.wire import LeaderLog, PartitionId
+from loggos.streams.replicas.wire import LeaderLog, PartitionId, RecordsFrame
 from loggos.streams.topics.changes import STALLS_LEVEL, ReportStalls
 from loggos.streams.topics.commands import ReportLogEnd, Topics
 from loggos.streams.topics.settings import PRODUCER
@@ -108,8 +108,8 @@ class PartitionContext(Protocol):
         `answer` receives its outcome, or None if it was not queued or the outcome is unknown.
         """
 
-    def feed_soon(self, partition: LocalReplica) -> bool:
-        """Have the partition's `feed` called. Return True if that may be later than the end of this event loop iteration."""
+    def feed_soon(self, partition: LocalReplica) -> None:
+        """Have the partition's `feed` called, usually at the end of this event loop iteration."""
 
     def read_barrier(self, then: Callable[[bool], None]) -> None:
         """Call `then(True)` once this broker has applied all committed metadata, or `then(False)` if that cannot be confirmed."""
@@ -149,7 +149,6 @@ class LocalReplica:
         self._own_lease = (0, 0.0)  # on a follower: the leader epoch of its read lease, and when that expires
         self.wakeups = 0  # calls of `wake_readers`, so that a reader can tell that it missed one
         self.damaged_end = 0  # as a follower, it leaves the offsets below this to the leader
-        log.on_flushed = self._on_flushed
         log.on_write_error = lambda: self._fail_waiters(Code.KAFKA_STORAGE_ERROR)
         log.high_watermark = lambda: self._follower_watermark if self.leader_state is None else self.leader_state.watermark
 
@@ -178,6 +177,7 @@ class LocalReplica:
             # earlier acknowledgements may not hold.
             self._stop_leading()
             self.leader_state = self.LEADER_STATE(self.node, row, self.log.end, self._follower_watermark)
+            self.log.on_flushed = self._on_flushed
             self._update_remotes(row)
             self._on_flushed()
         self.review_isr()
@@ -189,13 +189,14 @@ class LocalReplica:
             self._read_leases.pop(node, None)
         for node in row.replicas:
             if node != self.node and node not in self._remotes:
-                self._remotes[node] = RemoteReplica(PartitionId(row.key, row.leader_epoch), self.log, self._broker.links[node])
-                self._broker.links[node].add(self._remotes[node])
+                link = self._broker.links[node]
+                self._remotes[node] = RemoteReplica(PartitionId(row.key, row.leader_epoch), self.log, link, self.on_follower_ack)
+                link.add(self._remotes[node])
 
     def _stop_leading(self) -> None:
         if self.leader_state is not None:
             self._follower_watermark = self.leader_state.watermark
-            self.leader_state = None
+            self.leader_state = self.log.on_flushed = None
             self._lag = LagDetector()
             self._stalls = self._excluded = ()
         for node, remote in self._remotes.items():
@@ -260,16 +261,18 @@ class LocalReplica:
 
     def feed(self) -> None:
         """On a partition's leader, send each follower the batches that it has not been sent yet, and have them written."""
+        frames: dict[int, RecordsFrame] = {}
         for remote in self._remotes.values():
-            remote.feed()
+            remote.feed(frames)
         self.log.request_write()
-        if self.log.is_in_memory:
+        if self.log.settings.is_in_memory:
             self._on_flushed()
 
     def on_follower_ack(self, replica: Replica, end: int) -> None:
         """Record that a follower has acknowledged the log up to `end`."""
         if self.leader_state is not None:
-            self._record_durable(self.leader_state, replica, end)
+            if self.leader_state.on_flushed(replica, end):
+                self._on_watermark_moved()
             # With a complete ISR and no full disk, an acknowledgement changes nothing. Failures trigger their own review.
             if len(self.row.isr) < len(self.row.replicas) or self._broker.full_nodes:
                 self.review_isr()
@@ -278,7 +281,7 @@ class LocalReplica:
         """Propose an ISR change if a replica has failed or caught up. It takes effect once it is committed."""
         leader_state = self.leader_state
         topics = self._broker.topics
-        if leader_state is None and self.log.is_in_memory:
+        if leader_state is None and self.log.settings.is_in_memory:
             self._report_log_end()
         if leader_state is None or self._is_proposing or topics.partitions.get(self.row.key) is not self.row:
             return  # in the last case, `update` is about to be called
@@ -419,8 +422,8 @@ class LocalReplica:
     def _append(self, records: memoryview | bytearray, batch: BatchHeader, leader_state: LeaderState) -> int:
         base = self.log.end
         set_offset_and_epoch(records, 0, base, leader_state.epoch)
-        is_held = self._broker.feed_soon(self)
-        self.log.append(records, replace(batch, base=base, epoch=leader_state.epoch), is_held=is_held)
+        self._broker.feed_soon(self)
+        self.log.append(records, replace(batch, base=base, epoch=leader_state.epoch), is_held=True)
         return base
 
     def append_internal(self, records: bytearray, on_done: AppendCallback) -> None:
@@ -456,13 +459,8 @@ class LocalReplica:
         if self.leader_state is not None:
             self._complete_waiters(1)
             # The leader counts with its durable end, like any replica: followers may sync a batch before the leader does.
-            self._record_durable(self.leader_state, self.leader_state.own, self.log.durable_end)
-
-    def _record_durable(self, leader_state: LeaderState, replica: Replica, end: int) -> None:
-        known = leader_state.watermark
-        leader_state.on_flushed(replica, end)
-        if leader_state.watermark > known:  # only the slowest replica moves it, and a woken fetch reads all its partitions
-            self._on_watermark_moved()
+            if self.leader_state.on_flushed(self.leader_state.own, self.log.durable_end):
+                self._on_watermark_moved()
 
     def _on_watermark_moved(self) -> None:
         """Complete the produce requests and wake the fetch requests that wait for the high watermark."""

@@ -5,16 +5,20 @@ Recent batches are sent from memory. A follower that is further behind is served
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from loggos.base.interfaces import Buffer
 from loggos.base.limits import REPLICA_PIECE_BYTES
 from loggos.streams.log.partition_log import PartitionLog
-from loggos.streams.replicas.wire import PartitionId
+from loggos.streams.replicas.wire import PartitionId, RecordsFrame, encode_records
+from loggos.streams.topics.table_rows import Replica
 
 
 class ReplicaChannel(Protocol):
     """The interface through which a partition's leader sends records to a follower's broker. `ReplicaLink` implements it."""
+
+    window_bytes: int  # what is left of the limit on unacknowledged bytes
 
     def open(self, remote: RemoteReplica) -> None:
         """Ask the follower replica `remote` to truncate its log to match the leader's, and to report its log end offset.
@@ -22,11 +26,8 @@ class ReplicaChannel(Protocol):
         This starts the replication of the partition. It does nothing while the follower's broker is not connected.
         """
 
-    def has_capacity(self) -> bool:
-        """Return whether the leader may send more records to this follower broker, given the limit on unacknowledged bytes."""
-
-    def send(self, remote: RemoteReplica, follows: int, chunks: list[Buffer], end: int) -> None:
-        """Send the record batches `chunks` to the follower replica `remote`. They cover the offsets from `follows` to `end`."""
+    def send(self, remote: RemoteReplica, records: RecordsFrame) -> None:
+        """Send record batches to the follower replica `remote`, and advance its `sent` past them."""
 
     def read_later(self, remote: RemoteReplica) -> None:
         """Read the next batches that the follower lacks from disk in the background, and pass them to `remote.on_read`."""
@@ -35,6 +36,7 @@ class ReplicaChannel(Protocol):
 class RemoteReplica:
     """The leader's replication state for one follower replica in one leader epoch.
 
+    - `on_ack(replica, end)` is called when the follower acknowledges an offset.
     - `sent` is the offset up to which batches were sent, or None until the follower has reported its log end offset.
     - `generation` counts how often replication was restarted. Acknowledgements from before the last restart are ignored.
     - `failure` is why the leader cannot read the batches after `sent`.
@@ -49,6 +51,7 @@ class RemoteReplica:
         "is_reading",
         "log",
         "needs_aligned_start",
+        "on_ack",
         "partition_id",
         "readable_from",
         "readable_s",
@@ -57,10 +60,13 @@ class RemoteReplica:
         "channel",
     )
 
-    def __init__(self, partition_id: PartitionId, log: PartitionLog, channel: ReplicaChannel) -> None:
+    def __init__(
+        self, partition_id: PartitionId, log: PartitionLog, channel: ReplicaChannel, on_ack: Callable[[Replica, int], None]
+    ) -> None:
         self.partition_id = partition_id
         self.log = log
         self.channel = channel
+        self.on_ack = on_ack
         self.sent: int | None = None
         self.is_reading = False
         self.generation = 0
@@ -93,20 +99,27 @@ class RemoteReplica:
         self.sent = end
         self.feed()
 
-    def feed(self) -> None:
-        """Send the follower the batches that it lacks, as far as the limit on unacknowledged bytes allows."""
-        while self.sent is not None and self.sent < self.log.end and not self.is_reading and self.channel.has_capacity():
+    def feed(self, frames: dict[int, RecordsFrame] | None = None) -> None:
+        """Send the follower the batches that it lacks, as far as the limit on unacknowledged bytes allows.
+
+        Followers that are fed together share `frames`, by the offset that each frame follows, so that it is checksummed once.
+        """
+        log = self.log
+        frames = {} if frames is None else frames
+        while self.sent is not None and self.sent < log.end and not self.is_reading and self.channel.window_bytes > 0:
             if self.sent < self.start:  # the follower starts over: a gap could hide a transaction marker or a tombstone
                 self.open()
                 return
             if self.failure:
                 return
-            found = self.log.read_cached(self.sent, REPLICA_PIECE_BYTES, self.log.end)
-            if found is None:
-                self.is_reading = True
-                self.channel.read_later(self)
-                return
-            self._send(found.chunks, found.end)
+            if self.sent not in frames:
+                found = log.read_cached(self.sent, REPLICA_PIECE_BYTES, log.end)
+                if found is None:
+                    self.is_reading = True
+                    self.channel.read_later(self)
+                    return
+                frames[self.sent] = self._frame(self.sent, found.chunks, found.end)
+            self.channel.send(self, frames[self.sent])
 
     def announce(self) -> None:
         """Send the follower an idle partition's log start offset and high watermark, by repeating the replication handshake.
@@ -124,10 +137,9 @@ class RemoteReplica:
         """
         self.is_reading = False
         if chunks and generation == self.generation and self.sent is not None:
-            self._send(chunks, end)
+            self.channel.send(self, self._frame(self.sent, chunks, end))
         self.feed()
 
-    def _send(self, chunks: list[Buffer], end: int) -> None:
-        assert self.sent is not None
-        follows, self.sent = self.sent, end
-        self.channel.send(self, follows, chunks, end)
+    def _frame(self, follows: int, batches: list[Buffer], end: int) -> RecordsFrame:
+        chunks = encode_records(self.partition_id, follows, self.log.high_watermark(), batches)
+        return RecordsFrame(chunks, sum(map(len, batches)), end)

@@ -29,6 +29,7 @@ import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.interfaces import Buffer
+from loggos.node.wire import frame
 from loggos.streams.replicas.watermark_and_truncation import LeaderEpoch
 from loggos.streams.topics.table_rows import PartitionKey
 
@@ -36,7 +37,7 @@ PROTOCOL: Final = 1
 _PARTITION: Final = struct.Struct(">16sii")
 _END: Final = struct.Struct(">q")
 _RANGE: Final = struct.Struct(">qqq")
-_FOLLOWS: Final = struct.Struct(">qq")
+_RECORDS: Final = struct.Struct(_PARTITION.format + "qq")
 _EPOCH: Final = struct.Struct(">iq")
 COUNT: Final = struct.Struct(">Q")
 
@@ -89,6 +90,14 @@ class PartitionId(msgspec.Struct, frozen=True, gc=False):
         return _PARTITION.pack(*self.key, self.epoch)
 
 
+class RecordsFrame(msgspec.Struct, frozen=True, gc=False):
+    """An encoded RECORDS frame, which suits every follower at the same offset. Its batches have `size` bytes and end at `end`."""
+
+    chunks: list[Buffer]
+    size: int
+    end: int
+
+
 class LeaderLog(NamedTuple):
     """The leader's log start and end offsets, high watermark and leader epochs, from which a follower finds where to truncate."""
 
@@ -124,18 +133,20 @@ def encode_end(end: int) -> bytes:
 
 def decode_end(rest: Buffer) -> int:
     """Decode the offset of a message that has only one, such as the follower's log end offset in OPENED."""
-    return int(_unpack(_END, rest)[0])
+    return int(unpack(_END, rest)[0])
 
 
-def encode_follows(follows: int, watermark: int) -> bytes:
-    """Encode the header of a RECORDS replication message: the log end offset that its batches follow, and the high watermark."""
-    return _FOLLOWS.pack(follows, watermark)
+def encode_records(partition_id: PartitionId, follows: int, watermark: int, batches: Sequence[Buffer]) -> list[Buffer]:
+    """Encode a whole RECORDS frame, for a follower whose log ends at the offset `follows`."""
+    return frame(ReplicaFrame.RECORDS, _RECORDS.pack(*partition_id.key, partition_id.epoch, follows, watermark), *batches)
 
 
-def decode_follows(rest: memoryview) -> tuple[int, int, memoryview]:
-    """Decode a RECORDS replication message: the log end offset that its batches follow, the high watermark, and the batches."""
-    follows, watermark = _unpack(_FOLLOWS, rest[: _FOLLOWS.size])
-    return follows, watermark, rest[_FOLLOWS.size :]
+def decode_records(body: memoryview) -> tuple[PartitionId, int, int, memoryview]:
+    """Decode a RECORDS message: the partition, the offset that its batches follow, the high watermark, and the batches."""
+    if len(body) < _RECORDS.size:
+        raise PeerError(f"a broker sent {len(body)} bytes, which are too few for a frame of records")
+    topic, number, epoch, follows, watermark = _RECORDS.unpack_from(body)
+    return PartitionId((topic, number), epoch), follows, watermark, body[_RECORDS.size :]
 
 
 def encode_leader_log(start: int, end: int, watermark: int, epochs: Sequence[LeaderEpoch]) -> bytes:
@@ -145,19 +156,15 @@ def encode_leader_log(start: int, end: int, watermark: int, epochs: Sequence[Lea
 
 def decode_leader_log(rest: memoryview) -> LeaderLog:
     """Decode the leader's offsets and leader epochs from an OPEN message, which starts the replication of a partition."""
-    start, end, watermark = _unpack(_RANGE, rest[: _RANGE.size])
+    start, end, watermark = unpack(_RANGE, rest[: _RANGE.size])
     epochs = rest[_RANGE.size :]
     if len(epochs) % _EPOCH.size:
         raise PeerError("a broker's list of leader epochs is truncated")
     return LeaderLog(start, end, watermark, tuple([LeaderEpoch(*each) for each in _EPOCH.iter_unpack(epochs)]))
 
 
-def decode_count(body: Buffer) -> int:
-    """Decode a follower's acknowledgement (FLUSHED): how many record messages of this connection it has made durable."""
-    return int(_unpack(COUNT, body)[0])
-
-
-def _unpack(layout: struct.Struct, data: Buffer) -> tuple[int, ...]:
+def unpack(layout: struct.Struct, data: Buffer) -> tuple[int, ...]:
+    """Decode the numbers of a replication message. Raises PeerError if `data` does not have the size of `layout`."""
     if len(data) != layout.size:
         raise PeerError(f"a broker sent {len(data)} bytes instead of {layout.size}")
     return layout.unpack(data)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -47,7 +47,7 @@ def _choice(default: Any, text: str, *allowed: str) -> Any:
     return field(default=default, metadata={"text": text, "allowed": allowed})
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class TopicSettings:
     """The effective settings of one topic."""
 
@@ -124,6 +124,11 @@ class TopicSettings:
     unclean_leader_election_enable: bool = _choice(
         False, "Elect an out-of-sync replica when no in-sync one is left. This loses the records that it lacks."
     )
+
+    @cached_property
+    def is_in_memory(self) -> bool:
+        """Whether the topic acknowledges writes from memory, before they are synced."""
+        return self.loggos_durability == REPLICATED
 
     @property
     def compression_level(self) -> int | None:
