@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
@@ -69,6 +69,7 @@ class Owner:
         self.said: list[Outgoing] = []
         self.pressed: list[bool] = []
         self.done: list[int] = []  # how many were released each time it was notified
+        self.reactions: list[Callable[[], object]] = []
 
     def ready_durable(self, ready: PendingReady) -> None:
         self.released.append(ready.number)
@@ -76,6 +77,8 @@ class Owner:
 
     def durable_done(self) -> None:
         self.done.append(len(self.released))
+        if self.reactions:
+            self.reactions.pop()()
 
     def disk_full(self, error: OutOfSpaceError) -> None: ...
 
@@ -162,6 +165,20 @@ def test_batches_are_of_bounded_size_and_in_order() -> None:
             bench.journal.done()
         assert bench.journal.batches == [[1], [2, 3, 4], [5, 6, 7], [8], [9]]
         assert bench.owner.released == list(range(1, 10)) and bench.persister.pending_bytes == 0 and bench.persister.idle
+        bench.task.cancel()
+
+    asyncio.run(main())
+
+
+def test_the_owner_may_add_readys_while_it_is_notified() -> None:
+    async def main() -> None:
+        bench = Bench(batch_bytes_max=3_000, pending_bytes_max=1 << 20)
+        bench.owner.reactions = [lambda: bench.add(entry(4)), lambda: (bench.add(entry(2)), bench.add(entry(3)))]
+        bench.add(entry(1))
+        for _ in range(3):
+            bench.journal.done()
+        assert bench.journal.batches == [[1], [2], [3, 4]]
+        assert bench.owner.released == [1, 2, 3, 4] and bench.persister.idle
         bench.task.cancel()
 
     asyncio.run(main())

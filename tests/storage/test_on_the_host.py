@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.base.errors import DamageError
+from loggos.base.errors import DamageError, StorageError
 from loggos.base.ids import Incarnation, NodeId, Slot
 from loggos.host.disk import HostDisk
 from loggos.storage import identity
@@ -63,3 +63,15 @@ def test_a_life_on_a_real_disk(tmp_path: Path) -> None:
     before = len(list((tmp_path / "journal").iterdir()))
     asyncio.run(repair())
     assert len(list((tmp_path / "damaged-1" / "journal").iterdir())) == before
+
+
+def test_a_write_that_the_disk_rejects_at_once_is_reported_like_any_failure(tmp_path: Path) -> None:
+    async def main() -> None:
+        disk = HostDisk(tmp_path, asyncio.get_running_loop())
+        journal = (await open_journal(disk, segment_bytes=8192)).journal
+        await disk.finish()
+        with pytest.raises(StorageError, match=r"a write failed.*the data directory is closed"):
+            await journal.persist(None, [entry(1)], sync=True)
+        assert journal.failure is not None
+
+    asyncio.run(main())
