@@ -42,6 +42,15 @@ def with_waiters(message: Any) -> Any:
 class EngineBase(Engine, Generic[Lead]):
     """The part of an engine that does not depend on how it agrees on entries."""
 
+    # CPython looks up attributes and methods more slowly if an instance's dictionary has more than 30 keys.
+    __slots__ = (
+        "admissions", "applied_slot", "applied_states", "bounds", "config_slot", "delivered", "disk_ms", "election_due_ms",
+        "election_timeout_ms", "has_status_changed", "has_waiters", "incarnation", "is_apply_paused", "is_reachable",
+        "last_applied_state", "lead", "leader", "leader_contact_ms", "local_bounds", "may_store", "membership", "messages",
+        "messages_after", "must_sync", "node", "now", "number", "prefers_others", "quorum_check_ms", "random", "reads_done",
+        "reported_status", "snapshots_wanted", "successor", "unreachable_since_ms",
+    )  # fmt: skip
+
     handlers: ClassVar[dict[type, str]]  # the name of the method for each type of message
 
     def __init__(

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+import msgspec
 
 from loggos.base.errors import PeerError
 from loggos.base.ids import NODE_ID_MAX, Incarnation, NodeId, Slot
@@ -71,7 +73,7 @@ def _decode_entries(view: bytes | memoryview, offset: int, consecutive: bool) ->
 # --- messages -------------------------------------------------------------------------------------------------------------------
 
 
-class Layout(NamedTuple):
+class Layout(msgspec.Struct, frozen=True):
     """How one type of message is encoded: a `struct` code for each field but `entries`, and a check of the decoded message."""
 
     message_type: Any
@@ -122,20 +124,21 @@ class MessageCodec:
         decoder = self._decoders.get(view[0]) if len(view) else None
         if decoder is None:
             raise PeerError("empty consensus message, or unknown message kind")
-        (make, _, is_consistent, may_have_gaps, lowest), fields, position, booleans = decoder
+        layout, fields, position, booleans = decoder
+        make = layout.message_type
         end = 1 + fields.size
         if end > len(view) or (position is None and end != len(view)):
             raise PeerError(f"{make.__name__} message with the invalid length of {len(view)} bytes")
         values = fields.unpack_from(view, 1)
-        if min(values) < lowest:
+        if min(values) < layout.lowest:
             raise PeerError(f"{make.__name__} message with a negative field")
         for offset in booleans:
             if view[offset] > 1:
                 raise PeerError(f"{make.__name__} message with an invalid boolean")
         if position is not None:
-            values = (*values[:position], _decode_entries(view, end, not may_have_gaps), *values[position:])
+            values = (*values[:position], _decode_entries(view, end, not layout.may_have_gaps), *values[position:])
         message: Message = _new_tuple(make, values)
-        if is_consistent is not None and not is_consistent(message):
+        if layout.is_consistent is not None and not layout.is_consistent(message):
             raise PeerError(f"{make.__name__} message with inconsistent fields")
         return message
 

@@ -9,15 +9,7 @@ from typing import ClassVar, NamedTuple
 from loggos.base import limits
 from loggos.base.ids import NO_NODE, Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.codec import MessageCodec
-from loggos.consensus.types import (
-    AppliedState,
-    Entry,
-    Membership,
-    Message,
-    Ready,
-    RestoredState,
-    Status,
-)
+from loggos.consensus.types import AppliedState, Entry, Membership, Message, Ready, RestoredState, Status
 
 Random = Callable[[int], int]  # random(n) returns a uniform integer in [0, n)
 

@@ -52,6 +52,10 @@ class Model(ABC):
         """Return an independent copy of an engine."""
         copied = object.__new__(type(engine))
         copied.__dict__ = self.clone(engine.__dict__)
+        for kind in type(engine).__mro__:
+            for name in vars(kind).get("__slots__", ()):
+                item = getattr(engine, name)
+                setattr(copied, name, self.clone(item) if type(item) in self.mutable else item)
         return copied
 
     @abstractmethod

@@ -123,10 +123,12 @@ class Acceptor(Core):
                 self.must_sync = True
             last = entry.slot
         if last:
-            if entries[0].slot <= max(self.last_vote, log.chosen) + 1:
+            first = entries[0].slot
+            if first <= self.last_vote + 1 or first <= log.chosen + 1:
                 self.last_vote = last
-            self.save_promise()
-            self.send_after(sender, Accepted(ballot, entries[0].slot, last, log.chosen))
+            if not self.must_sync:  # otherwise that write takes the promise along
+                self.save_promise()
+            self.send_after(sender, Accepted(ballot, first, last, log.chosen))
 
     def is_new_entry(self, held: Entry | None, entry: Entry) -> bool:
         """Return whether `entry` must be stored: its slot is empty (`held` is None), or holds an entry of a lower ballot."""
@@ -171,7 +173,6 @@ class Acceptor(Core):
     @abstractmethod
     def learn_upto(self, sender: NodeId, ballot: Ballot, upto: Slot) -> None:
         """Learn that all slots up to `upto` are chosen. `Learner` implements this."""
-        raise NotImplementedError
 
     @abstractmethod
     def reset_for_new_leader(self) -> None:
@@ -179,7 +180,6 @@ class Acceptor(Core):
 
         This is called when another node becomes the leader. The subclass `Learner` implements it.
         """
-        raise NotImplementedError
 
 
 def check_owner(sender: NodeId, ballot: Ballot) -> None:

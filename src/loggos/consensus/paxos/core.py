@@ -40,6 +40,12 @@ class PendingWrite(msgspec.Struct, frozen=True):
 class Core(ReadBarriers["Leadership"]):
     """The base class of the Paxos engine: its shared state, its unsent messages and unwritten entries, and the membership."""
 
+    __slots__ = (
+        "ballot_seen", "durable_chosen", "favored_candidate", "followers", "granted_until_ms", "leader_ballot", "log",
+        "must_save", "origin_applied", "other_voters", "own_promise", "own_votes", "pending_writes", "promised", "quorum", "role",
+        "saved", "sent_promise", "voter_bit", "waiting_promise",
+    )  # fmt: skip
+
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
     ) -> None:
@@ -148,19 +154,15 @@ class Core(ReadBarriers["Leadership"]):
     @abstractmethod
     def voter_changed(self, node: NodeId) -> None:
         """Discard the promises and votes of a voter that is being removed, or readmitted after it lost its data."""
-        raise NotImplementedError
 
     @abstractmethod
     def members_changed(self) -> None:
         """Adjust what this node tracks about its peers, after nodes have joined, left, or gained or lost their vote."""
-        raise NotImplementedError
 
     @abstractmethod
     def own_vote_changed(self) -> None:
         """Update this node's role after a membership change has given it the right to vote, or has taken that away."""
-        raise NotImplementedError
 
     @abstractmethod
     def abandon_ballot(self) -> None:
         """Stop leading or campaigning, if this node does either."""
-        raise NotImplementedError

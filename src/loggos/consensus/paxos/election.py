@@ -356,8 +356,8 @@ class Election(Learner):
         self.election_due_ms = self.now + self.election_timeout_ms
 
     def own_ballot(self) -> Ballot:
-        """Return the ballot with which this node leads, or NO_BALLOT. `Leader` overrides this."""
-        return NO_BALLOT
+        """Return the ballot with which this node leads, or NO_BALLOT if it does not lead."""
+        return self.lead.ballot if self.lead is not None else NO_BALLOT
 
     @abstractmethod
     def promises_changed(self, campaign: Campaign) -> None:
@@ -365,4 +365,3 @@ class Election(Learner):
 
         A node that already leads proposes again any undecided log slots for which it lacked a quorum of promises.
         """
-        raise NotImplementedError

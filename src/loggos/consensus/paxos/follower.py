@@ -7,21 +7,13 @@ clients, so its services treat it as having no leader.
 from __future__ import annotations
 
 from loggos.base.ids import Incarnation, NodeId, Slot
-from loggos.consensus.engine import EngineLimits, Random
 from loggos.consensus.paxos.acceptor import NO_SLOT
 from loggos.consensus.paxos.election import Election
 from loggos.consensus.paxos.messages import Accepted, Heartbeat, HeartbeatReply
-from loggos.consensus.types import RestoredState
 
 
 class Follower(Election):
     """The part of the Paxos engine that handles the leader's heartbeats."""
-
-    def __init__(
-        self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
-    ) -> None:
-        super().__init__(node, restored, now_ms=now_ms, random=random, bounds=bounds)
-        self.voted_again_ms = now_ms  # when votes were last repeated
 
     def on_heartbeat(self, sender: NodeId, incarnation: Incarnation, message: Heartbeat) -> None:
         """Treat the sender as the leader, advance to its chosen prefix, and reply with this node's progress."""

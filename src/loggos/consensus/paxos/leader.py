@@ -13,7 +13,7 @@ Sources: van Renesse and Altinbuken, Paxos Made Moderately Complex; Chandra et a
 
 from __future__ import annotations
 
-from loggos.base.ids import NO_BALLOT, Ballot, Incarnation, NodeId, Slot
+from loggos.base.ids import Ballot, Incarnation, NodeId, Slot
 from loggos.consensus.codec import encode_rejoin
 from loggos.consensus.disk_lag import DiskLag
 from loggos.consensus.paxos.acceptor import NO_SLOT
@@ -56,10 +56,6 @@ class Leadership:
 
 class Leader(Follower):
     """The part of the Paxos engine that runs the proposer's side of phase 2."""
-
-    def own_ballot(self) -> Ballot:
-        """Return the ballot with which this node leads, or NO_BALLOT if it does not lead."""
-        return self.lead.ballot if self.lead is not None else NO_BALLOT
 
     # --- start of a term --------------------------------------------------------------------------------------------------------
 
@@ -330,7 +326,7 @@ class Leader(Follower):
         """Send every follower a heartbeat, which also states whether the leader has recently received anything from it."""
         lead.heartbeat_due_ms = self.now + self.bounds.heartbeat_ms
         lead.announced = self.log.chosen
-        reachable = Heartbeat(lead.ballot, self.log.chosen, self.round_number, is_reachable=True)
+        reachable = Heartbeat(lead.ballot, self.log.chosen, self.round_number)
         for node, peer in lead.peers.items():
             self.send(node, reachable if self.is_recently_active(peer) else reachable._replace(is_reachable=False))
 

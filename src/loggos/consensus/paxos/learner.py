@@ -43,6 +43,11 @@ class FetchReply(NamedTuple):
 class Learner(Acceptor):
     """The part of the Paxos engine that learns chosen entries, hands them to the state machine, and catches up from peers."""
 
+    __slots__ = (
+        "answers", "asked_from", "fetch_began_ms", "fetch_from", "fetch_repeats", "fetch_response_ms", "fetch_sent_ms",
+        "held_by_leader", "held_here", "sending", "snapshot_until_ms", "supplier", "voted_again_ms",
+    )  # fmt: skip
+
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
     ) -> None:
@@ -62,6 +67,7 @@ class Learner(Acceptor):
         # All slots from the chosen prefix up to these are durable at the leader's ballot, on this node and on the leader.
         self.held_here = NO_SLOT
         self.held_by_leader = NO_SLOT
+        self.voted_again_ms = now_ms  # when votes were last repeated (follower.py)
 
     # --- learning ------------------------------------------------------------------------------------------------------------
 
@@ -181,7 +187,6 @@ class Learner(Acceptor):
     @abstractmethod
     def config_delivered(self) -> None:
         """Called when a chosen membership change has taken effect. `Leader` implements this."""
-        raise NotImplementedError
 
     # --- fetching ---------------------------------------------------------------------------------------------------------------
 

@@ -6,9 +6,7 @@ from typing import Final, NamedTuple
 
 from loggos.base.ids import Ballot, NodeId, Slot
 from loggos.consensus.codec import READ_INDEX, READ_INDEX_REPLY, Layout, MessageCodec
-from loggos.consensus.types import (
-    Entry,
-)
+from loggos.consensus.types import Entry
 
 
 class PreVote(NamedTuple):

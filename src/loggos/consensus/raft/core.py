@@ -35,6 +35,12 @@ class PendingWrite(msgspec.Struct, frozen=True):
 class Core(ReadBarriers[Leadership]):
     """The part of the Raft engine that holds the term, the vote, the log and the configuration."""
 
+    __slots__ = (
+        "awaited", "commit", "configuration", "durable", "durable_vote", "has_yielded", "is_electable", "leader_match", "log",
+        "matched", "must_save", "pending_writes", "pre_votes", "quorum", "saved", "sending", "snapshot_until_ms", "term",
+        "undisturbed_until_ms", "unsaved", "voted_for", "voters", "votes",
+    )  # fmt: skip
+
     def __init__(
         self, node: NodeId, restored: RestoredState, *, now_ms: int, random: Random, bounds: EngineLimits = EngineLimits()
     ) -> None:

@@ -63,8 +63,7 @@ class Leader(Replication):
         peer = self.record_contact(lead, sender, incarnation)
         peer.commit = max(peer.commit, message.commit)
         peer.record_held(message.match)
-        self.count_match(lead, peer, message.match)
-        self.replicate(lead, sender, peer)
+        self.count_match(lead, sender, peer, message.match)
 
     def on_append_reply(self, sender: NodeId, incarnation: Incarnation, message: AppendReply) -> None:
         """Update a follower's progress, and go back if it lacks entries. Even a rejection confirms this node's leadership."""
@@ -80,8 +79,7 @@ class Leader(Replication):
                 peer.record_held(min(message.held, self.log.last))
             else:
                 self.resume_after(lead, peer, message.held)
-        self.count_match(lead, peer, message.match)
-        self.replicate(lead, sender, peer)
+        self.count_match(lead, sender, peer, message.match)
         if message.read_round > peer.read_round:
             peer.read_round = message.read_round
             self.complete_confirmed_reads(lead)
@@ -94,11 +92,13 @@ class Leader(Replication):
 
     # --- committing -------------------------------------------------------------------------------------------------------------
 
-    def count_match(self, lead: Leadership, peer: Progress, match: Slot) -> None:
-        """Record a follower's matchIndex, and commit what that allows."""
+    def count_match(self, lead: Leadership, node: NodeId, peer: Progress, match: Slot) -> None:
+        """Record a follower's matchIndex, commit what that allows, and send it what it lacks."""
         peer.record_match(match, self.now)
         if match > self.commit:
             self.advance_commit(lead)
+        if peer.sent < self.log.last:
+            self.replicate(lead, node, peer)
 
     def advance_commit(self, lead: Leadership) -> None:
         """Commit the last entry that a majority has on disk, and with it all before it."""
