@@ -488,8 +488,6 @@ class Replica:
     def _handle_ready(self, ready: Ready) -> None:
         if ready.entries or ready.hard_state is not None or ready.messages_after or not self.persister.idle:
             self.persister.add(ready)  # first, so that the disk works during the rest of this turn
-        else:
-            self.engine.persisted(ready.number)
         if ready.messages:
             self._send(ready.messages)
         if ready.status is not None:
