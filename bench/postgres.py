@@ -24,7 +24,6 @@ from loggos.testing import start_cluster
 
 CLIENTS: Final = 8  # and the scale, so that clients seldom wait for the same row
 ARCHIVE_QUIET_S: Final = 3
-GOAL: Final = 0.8
 FLEET_FILE: Final = """
 [postgres.db]
 replicas = {instances}
@@ -34,7 +33,10 @@ command = ["sleep", "3600"]
 code = false
 uses = ["db"]
 """
-WORKLOADS: Final = (("TPC-B", "tpcb-like", 800), ("one SELECT by key", "select-only", 6_000))  # transactions of each client
+WORKLOADS: Final = (  # the title, the script, the transactions of each client, and the floor and the goal of stable ÷ direct
+    ("TPC-B", "tpcb-like", 800, 0.85, 0.97),
+    ("one SELECT by key", "select-only", 6_000, 0.8, 0.95),
+)
 
 
 def _pgbench(url: str, *options: str) -> str:
@@ -50,7 +52,7 @@ def _await_archive(url: str) -> None:
         time.sleep(ARCHIVE_QUIET_S)
 
 
-def _measure(api: FleetClient, share: float, repeats: int) -> report.Table:
+def _measure(api: FleetClient, share: float, repeats: int, result: report.Report) -> None:
     def tasks_of(name: str) -> list[dict[str, str]]:
         return list(api.call("fleet.show", retry_s=30, name=name)["tasks"])
 
@@ -63,7 +65,7 @@ def _measure(api: FleetClient, share: float, repeats: int) -> report.Table:
     _await_archive(direct)
     relay = next(child for child in runner.children() if child.name() == "loggos-relay")
     rows: list[tuple[str, ...]] = []
-    for title, script, full_count in WORKLOADS:
+    for title, script, full_count, floor, goal in WORKLOADS:
         count = max(int(full_count * share), 1)
         options = (f"--builtin={script}", f"--client={CLIENTS}", f"--transactions={count}", "--no-vacuum")
         os.sync()
@@ -76,9 +78,12 @@ def _measure(api: FleetClient, share: float, repeats: int) -> report.Table:
             cpu_s[url] += sum(relay.cpu_times()[:2]) - before_s
         medians = (f"{median(rates[url]):,.0f}" for url in (direct, stable))
         relay_us = 1e6 * cpu_s[stable] / (CLIENTS * count * repeats)
-        rows.append((title, *medians, rounds.ratio(rates[stable], rates[direct]), f"{GOAL:g}×", f"{relay_us:,.0f} µs"))
-    columns = ("workload", "direct", "stable address", "stable ÷ direct", "goal", "the relay's CPU per transaction")
-    return report.Table("Transactions per second", columns, rows)
+        ratio = rounds.ratio(rates[stable], rates[direct])
+        rows.append((title, *medians, ratio, f"{floor:g}×", f"{goal:g}×", f"{relay_us:,.0f} µs"))
+        if median(rates[stable]) < floor * median(rates[direct]):
+            result.problems.append(f"{title} misses its floor of {floor:g}× of a direct connection")
+    columns = ("workload", "direct", "stable address", "stable ÷ direct", "floor", "goal", "the relay's CPU per transaction")
+    result.tables.append(report.Table("Transactions per second", columns, rows))
 
 
 def main() -> int:
@@ -103,7 +108,7 @@ def main() -> int:
         environment = {**os.environ, "LOGGOS_CLUSTER": hosts, "LOGGOS_PROFILE": cluster.profile}
         run([sys.executable, "-m", "loggos", "fleet", "apply", "--timeout", "300", home], env=environment)
         with FleetClient(hosts, load_profile(cluster.profile)) as api:
-            result.tables.append(_measure(api, given.share, given.repeats))
+            _measure(api, given.share, given.repeats, result)
     return report.conclude(result, given.record, parser.prog)
 
 

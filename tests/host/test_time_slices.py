@@ -10,11 +10,24 @@ import sys
 
 import pytest
 
-from loggos.host.loop import SLICE_NS, request_short_time_slices
 from loggos.host.processes import child_environment
+from loggos.lib.time_slices import SHORT_SLICE_NS, request_time_slice
 
-ASK = "import os; os.nice(3); from loggos.host.loop import request_short_time_slices as ask; ask(); print(os.nice(0))"
+ASK = "import os; os.nice(3); from loggos.lib.time_slices import request_time_slice as ask; ask(100_000); print(os.nice(0))"
 GET = 315  # sched_getattr on x86-64
+needs_getattr = pytest.mark.skipif(
+    platform.machine() != "x86_64" or sys.platform != "linux", reason="the call has another number there"
+)
+
+
+def has_short_slice(pid: int) -> bool:
+    reported = ctypes.create_string_buffer(56)
+    assert ctypes.CDLL(None).syscall(GET, pid, reported, len(reported), 0) == 0
+    return int.from_bytes(reported.raw[24:32], sys.byteorder) == SHORT_SLICE_NS
+
+
+def kernel_grants_slices() -> bool:
+    return tuple(int(part) for part in platform.release().split(".")[:2]) >= (6, 12)
 
 
 def test_a_process_keeps_its_priority() -> None:
@@ -22,10 +35,7 @@ def test_a_process_keeps_its_priority() -> None:
     assert int(reported.stdout) == min(os.nice(0) + 3, 19)
 
 
-@pytest.mark.skipif(platform.machine() != "x86_64" or sys.platform != "linux", reason="the call has another number there")
+@needs_getattr
 def test_the_system_knows_what_was_asked_for() -> None:
-    request_short_time_slices()
-    reported = ctypes.create_string_buffer(56)
-    assert ctypes.CDLL(None).syscall(GET, 0, reported, len(reported), 0) == 0
-    release = tuple(int(part) for part in platform.release().split(".")[:2])
-    assert int.from_bytes(reported.raw[24:32], sys.byteorder) == (SLICE_NS if release >= (6, 12) else 0)
+    request_time_slice(SHORT_SLICE_NS)
+    assert has_short_slice(0) == kernel_grants_slices()

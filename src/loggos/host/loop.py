@@ -10,13 +10,11 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import gc
-import os
-import platform
-import struct
 import sys
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, Final, TypeVar
+
+from loggos.lib.time_slices import SHORT_SLICE_NS, request_time_slice
 
 try:
     import uvloop
@@ -30,10 +28,6 @@ _MIDDLE_THRESHOLD: Final = 4  # young collections between middle ones, which sca
 _FULL_THRESHOLD: Final = 1_000_000  # middle collections between full ones: in effect never
 _SHORT_PAUSE_THRESHOLDS: Final = (5_000, 2, 200)
 
-SLICE_NS: Final = 100_000  # the shortest that Linux allows
-_SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}  # sched_setattr, which Python does not wrap
-_ATTRIBUTES: Final = struct.Struct("=IIQiIQQQII")  # size, policy, flags, nice, priority, slice; the rest is for other policies
-
 
 def new_loop(prefer_uvloop: bool = True) -> asyncio.AbstractEventLoop:
     """Return a fresh event loop: uvloop's if it is preferred and available."""
@@ -45,7 +39,7 @@ def new_loop(prefer_uvloop: bool = True) -> asyncio.AbstractEventLoop:
 def run(main: Callable[[], Coroutine[Any, Any, Result]], prefer_uvloop: bool = True) -> Result:
     """Run `main()` to completion on a fresh event loop, and return its result."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    request_short_time_slices()
+    request_time_slice(SHORT_SLICE_NS)
     with asyncio.Runner(loop_factory=lambda: new_loop(prefer_uvloop)) as runner:
         return runner.run(main())
 
@@ -82,20 +76,3 @@ def tune_malloc() -> None:
 def freeze_gc() -> None:
     """Exclude all existing objects from future garbage collections. Call this before a fork, and after loading the state."""
     gc.freeze()
-
-
-def request_short_time_slices() -> None:
-    """Ask the Linux scheduler for a short CPU time slice, so that this thread is scheduled sooner after it wakes.
-
-    A node works for about 50 µs at a time. On a busy host, Linux makes it wait up to 4 ms for other tasks' slices to end. With a
-    short slice, which its threads inherit, it runs at once, without getting a larger share of the CPU. On two busy cores, a
-    synced write of 4 KiB took 0.3 ms with this and 4.0 ms without.
-
-    This works from Linux 6.12 on; older kernels ignore it, and other platforms are skipped.
-    """
-    call = _SCHED_SETATTR.get(platform.machine())
-    if sys.platform.startswith("linux") and call is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
-        nice = os.getpriority(os.PRIO_PROCESS, 0)
-        wanted = _ATTRIBUTES.pack(_ATTRIBUTES.size, os.SCHED_OTHER, 0, nice, 0, SLICE_NS, 0, 0, 0, 0)
-        with suppress(OSError, AttributeError):  # a C library without `syscall`
-            ctypes.CDLL(None).syscall(call, 0, wanted, 0)

@@ -8,10 +8,12 @@ import psutil
 import pytest
 
 from loggos.fleet.runner.settings import INSTALLED_USERS
+from loggos.lib.time_slices import DEFAULT_SLICE_NS, SHORT_SLICE_NS, request_time_slice
 from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
 from tests.fleet.runner.harness import DEADLINE_S, managed_runner, may_change_users, may_run_containers
 from tests.fleet.runner.test_accounts import NODE, PYTHON, reachable
 from tests.fleet.running import is_alive
+from tests.host.test_time_slices import has_short_slice, kernel_grants_slices, needs_getattr
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -48,6 +50,15 @@ def test_the_relay_outlasts_a_dead_shim_is_replaced_if_it_hangs_and_ends_with_it
     wait_for(lambda: not is_alive(second))
     with managed_runner(tmp_path) as runner:
         assert relay_to(runner, server, port) == port
+
+
+@needs_getattr
+@pytest.mark.parametrize("inherited_ns", [SHORT_SLICE_NS, DEFAULT_SLICE_NS], ids=["from a node", "from systemd"])
+def test_the_relay_has_a_shorter_time_slice_than_the_tasks(tmp_path, server, inherited_ns):
+    request_time_slice(inherited_ns)
+    with managed_runner(tmp_path) as runner:
+        assert has_short_slice(relay_behind(runner, server, relay_to(runner, server)).pid) == kernel_grants_slices()
+        assert not has_short_slice(runner.running(runner.start("exec sleep 600")).pid)
 
 
 @pytest.mark.skipif(not may_change_users(), reason="cannot run processes as other users")

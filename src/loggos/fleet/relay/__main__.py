@@ -17,7 +17,7 @@ from loggos.fleet.relay.targets import Target
 from loggos.fleet.runner import kernel
 from loggos.fleet.runner.protocol import Message, take_messages
 from loggos.host.descriptors import raise_descriptor_limit
-from loggos.host.loop import new_loop
+from loggos.host.loop import run
 from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
 
 CONNECTIONS_MAX: Final = 10_000  # to one service, so that one application's leak leaves descriptors for the others
@@ -105,4 +105,4 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    asyncio.Runner(loop_factory=new_loop).run(main())
+    run(main)

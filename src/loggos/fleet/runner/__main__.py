@@ -9,6 +9,7 @@ import sys
 from loggos.fleet.runner.interface import RunnerStartError
 from loggos.fleet.runner.server import RunnerExistsError, serve
 from loggos.fleet.runner.settings import RunnerSettings
+from loggos.lib.time_slices import DEFAULT_SLICE_NS, request_time_slice
 
 
 def main() -> None:
@@ -16,6 +17,7 @@ def main() -> None:
     settings = RunnerSettings(**json.loads(sys.argv[1]))
     if settings.is_detached and os.fork():
         os._exit(0)
+    request_time_slice(DEFAULT_SLICE_NS)  # or the tasks would inherit the short slice of a node that starts its runner
     try:
         serve(settings)
     except RunnerExistsError as error:
