@@ -71,13 +71,16 @@ def check_traverse(by: Caller, resolved: ResolvedPath) -> None:
 def resolve_for_write(tree: InodeTree, by: Caller, path: str, beside: ResolvedPath | None = None) -> ResolvedPath:
     """Resolve a path that is about to be changed.
 
-    The caller must be able to traverse it, and it must not be inside a snapshot. `beside` is a likely sibling.
+    The caller must be able to traverse it, and it must not be inside a snapshot. `beside` is a likely sibling, which this
+    function has resolved for the same caller.
     """
     names = paths.split(path)
     if _INSIDE_SNAPSHOT in path:
         raise FilesError(ErrorKind.READ_ONLY, "Modification on a read-only snapshot is disallowed")
     resolved = tree.resolve(names) if beside is None else tree.resolve_beside(beside, names)
-    check_traverse(by, resolved)
+    is_checked = beside is not None and resolved.directories is beside.directories
+    if not is_checked:
+        check_traverse(by, resolved)
     return resolved
 
 

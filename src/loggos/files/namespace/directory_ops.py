@@ -172,13 +172,15 @@ class DirectoryOps:
             listener(source.path, target.path)
 
     def _check_move(self, by: Caller, source: ResolvedPath, target: ResolvedPath) -> None:
-        for resolved in (source, target):
+        has_same_parent = source.directories[-1] is target.directories[-1]
+        # A free name beside the source needs no permission that the source does not need.
+        for resolved in (source,) if has_same_parent and target.node is None else (source, target):
             checks.check_parent_write(by, resolved)
             if isinstance(resolved.node, Directory):
                 # As in HDFS. Snapshots therefore never reach the trash, which could not expire them.
                 self._snapshots.check_no_snapshots(resolved.path)
         checks.check_new_names(target)
-        if source.directories[-1] is target.directories[-1]:
+        if has_same_parent:
             return  # no directory grows
         if target.node is None:
             checks.check_child_limit(target)

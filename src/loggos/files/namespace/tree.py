@@ -215,7 +215,8 @@ class InodeTree:
         new = usage(node)
         old = usage(resolved.node)
         added = new.files - old.files, new.folders - old.folders, new.length - old.length, new.space - old.space
-        self._add_usage((*directories[:-1], parent), *added)
+        ancestors = directories[:-1] if new != old else ()
+        self._add_usage((*ancestors, parent), *added)
 
     def move(self, source: ResolvedPath, target: ResolvedPath, now_ms: int) -> None:
         """Move the inode at `source` to the free path `target`, whose parent must exist."""
@@ -251,8 +252,14 @@ class InodeTree:
     def _add_usage(self, directories: Iterable[Directory], files: int, folders: int, length: int, space: int) -> None:
         """Add these numbers of files, subdirectories, bytes and replicated bytes to the subtree totals of each directory."""
         for each in directories:
-            sums = each.files + files, each.folders + folders, each.length + length, each.space + space
-            self.directories.put(replace(each, files=sums[0], folders=sums[1], length=sums[2], space=sums[3]))
+            updated = replace(
+                each,
+                files=each.files + files,
+                folders=each.folders + folders,
+                length=each.length + length,
+                space=each.space + space,
+            )
+            self.directories.put(updated)
 
     def update(self, resolved: ResolvedPath, **attributes: object) -> None:
         """Set the inode fields that the keyword arguments name, such as the owner, on the file or directory at `resolved`."""
