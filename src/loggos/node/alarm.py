@@ -22,11 +22,13 @@ class Alarm:
 
     def within(self, ms: int) -> None:
         """Make the timer fire in `ms` milliseconds, unless it is already set to fire sooner."""
-        due_s = self._loop.time() + ms / 1000
-        if due_s >= self._due_s:
-            return
+        if self._loop.time() + ms / 1000 < self._due_s:
+            self.set(ms)
+
+    def set(self, ms: int) -> None:
+        """Make the timer fire in `ms` milliseconds, and no sooner."""
         self.cancel()
-        self._due_s = due_s
+        self._due_s = self._loop.time() + ms / 1000
         self._timer = self._loop.call_later(ms / 1000, self._fire)
 
     def cancel(self) -> None:

@@ -57,6 +57,7 @@ CLOCK_LAG_MS_MAX: Final = 2  # the events of one wake-up share one reading of th
 # These are needed for every message, and enum lookups are slow.
 _MESSAGE: Final = FrameType.MESSAGE
 _FORWARD: Final = FrameType.FORWARD
+_SELF_SCHEDULING: Final = frozenset((_MESSAGE, _FORWARD, FrameType.PEER_MESSAGE))  # these get a turn only if they need one
 
 
 class Replica:
@@ -210,7 +211,6 @@ class Replica:
     def _on_timer(self) -> None:
         if not self.stopped:
             now = self.env.clock.monotonic()
-            self._clock_due_s = 0.0  # a deadline of the engine may have set the timer
             self._advance_clock(now)
             self._tick(now)
             self._turn()
@@ -223,14 +223,14 @@ class Replica:
             self.check_disk()
             self.barriers.expire(now)
             self.snapshots.tick()
+            if self.log_level_change() and self.registry.level_has_risen:
+                # A later release may not support the previous level, so it needs a snapshot at this one to start from.
+                self.snapshots.creator.request()
             self.consistency.tick(now)
         self.links.tick(now)
         if not self._has_recovered and self.registry.slot >= self._chosen_at_start:
             self._has_recovered = True
             self._on_recovered()
-        if self.log_level_change() and self.registry.level_has_risen:
-            # A later release may not support the previous level, so it needs a snapshot at this one to start from.
-            self.snapshots.creator.request()
         if self.registry.inactive:
             self.activator.tick()
         self.ticker.ticked(now, self._idle_ms())
@@ -241,8 +241,6 @@ class Replica:
         return 0 if is_busy else self.engine.idle_ms()
 
     def _advance_clock(self, now_s: float) -> None:
-        if now_s < self._clock_due_s:
-            return
         self._clock_due_s = now_s + CLOCK_LAG_MS_MAX / 1000
         running_s = self.running_clock.advance()
         if self._ticking:
@@ -300,7 +298,7 @@ class Replica:
             self.registry.listeners.on_peer_message(machine, self.node, message)
         else:
             self.mesh.post(node, frame(FrameType.PEER_MESSAGE, bytes((machine,)), message))
-            self.schedule()
+            self._loop.call_soon(self.mesh.flush)
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
         """Call `done(index)` once this node has applied all writes acknowledged so far, or `done(None)` on a timeout."""
@@ -351,10 +349,10 @@ class Replica:
         if handler is None:
             return
         try:
-            if self.ticker.is_idle:
-                self._advance_clock(self.env.clock.monotonic())
+            if self.ticker.is_idle and (now := self.env.clock.monotonic()) >= self._clock_due_s:
+                self._advance_clock(now)
             handler(node, incarnation, body)
-            if kind is not _MESSAGE and kind is not _FORWARD:
+            if kind not in _SELF_SCHEDULING:
                 self.schedule()
         except PeerError:
             raise  # the peer's fault: the mesh closes the connection
@@ -434,7 +432,7 @@ class Replica:
             return
         started = self.env.clock.monotonic()
         try:
-            if self.ticker.is_idle:
+            if self.ticker.is_idle and started >= self._clock_due_s:
                 self._advance_clock(started)
             destination = self.leader_tracker.destination
             if self.barriers.waiting and destination != NO_NODE:

@@ -1,7 +1,7 @@
 """The one frequent timer of a control process. It drives the consensus engine and the services' periodic checks.
 
 A wake-up costs far more CPU than a check, and heartbeats wake every node anyway. So an idle leader ticks when its heartbeat is
-due, and an idle follower when that arrives. The follower's own timer fires only if the heartbeat is late (decision 0078).
+due, and an idle follower when that arrives. The follower's own timer fires only if the heartbeat is late (decision 0007).
 """
 
 from __future__ import annotations
@@ -39,8 +39,7 @@ class Ticker:
         self.is_idle = idle_ms > TICK_MS
         self.early_s = now_s + _EARLY_S
         sleep_ms = min(idle_ms, TICK_MS_MAX) if self.is_idle else TICK_MS
-        self._alarm.cancel()
-        self._alarm.within(sleep_ms)
+        self._alarm.set(sleep_ms)
         if now_s + sleep_ms / 1000 > self._hooks_ran_s + _HOOKS_LATE_S:
             self._hooks_ran_s = now_s
             for hook in self.hooks:
