@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 
 from loggos.base.errors import OutOfSpaceError
+from loggos.base.limits import REPLICA_STALL_CHECKS_MAX
 from loggos.protocols.kafka.errors import Code
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.streams.log.partition_log import PartitionLog
@@ -138,3 +139,19 @@ def test_a_segment_that_nobody_writes_to_does_not_stay() -> None:
     with pytest.raises(OutOfSpaceError):
         asyncio.run(SegmentManager(cast(Any, Disk()), "topics", files, cast(Any, None)).roll(logs))
     assert not there and not any(log.segments for log in logs)
+
+
+def test_the_end_of_a_hung_write_is_reported_at_once() -> None:
+    async def program(store: PartitionStore) -> None:
+        log, reports = store.log(TOPIC, 0), []
+        store.on_status = lambda: reports.append(store.is_full)
+        append(log)
+        await asyncio.sleep(0)  # the write begins
+        for _ in range(REPLICA_STALL_CHECKS_MAX):
+            store.tick()
+        assert store.is_full
+        await flushed(log)
+        assert reports == [False]
+
+    with SimEnvironment(7) as env:
+        LogHost(env).run(program)
