@@ -193,6 +193,26 @@ def test_a_short_lease_expires_on_time_among_longer_ones(is_inherited: bool) -> 
     in_simulation(scenario)
 
 
+def test_a_pause_of_the_leader_does_not_delay_a_later_fence() -> None:
+    """A heartbeat that is read before the first tick after the pause gets a lease that is too long. The next one shortens it."""
+
+    async def scenario(cluster: Cluster) -> None:
+        parted = Parted(cluster)
+        await parted.start()
+        heartbeat = encode(LeaseHeartbeat(1, "data", (await parted.until_live(1)).epoch, 0))
+        host = cluster.site.hosts[1]
+        host.pause()
+        await asyncio.sleep(2 * LEASE_S)
+        parted.judges[1].on_peer_message(NodeId(1), heartbeat)
+        host.resume()
+        await asyncio.sleep(2 * PERIOD_MS / 1000)
+        parted.child(1).pause()
+        await asyncio.sleep(LEASE_S + 0.5)
+        assert parted.part(1).is_fenced
+
+    in_simulation(scenario, voters=1)
+
+
 def test_a_leader_that_others_have_replaced_confirms_nothing() -> None:
     """It stood still, and finds what its part said meanwhile. The next leader has not heard that, and judges by itself."""
 

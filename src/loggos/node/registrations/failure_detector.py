@@ -33,6 +33,7 @@ from loggos.node.registrations.state_machine import (
     RegistrationKey,
 )
 
+EXPIRY_CHECK_MS_MAX: Final = 1_000  # after a pause of this process, a heartbeat can also shorten a lease
 FENCES_PER_TICK_MAX: Final = 64  # each is one command (safety rule 16)
 DEREGISTER_WAIT_MS: Final = 1_000  # a stopping node waits this long for the log to record that its processes exited
 
@@ -58,7 +59,7 @@ class FailureDetector(TableListener):
         self._down_nodes = down_nodes
         self._clock = LeaseClock(log)
         self._leases: Leases[RegistrationKey] = Leases()
-        self._expiry_due_s = 0.0  # no lease expires before this monotonic time, because heartbeats only extend leases
+        self._expiry_due_s = 0.0  # the monotonic time at which to look for expired leases
         self._exited: dict[str, int] = {}  # the incarnation of the last local process that exited, by kind
         # Each registration's latest unacknowledged heartbeat, and its sender.
         self._unconfirmed: dict[RegistrationKey, tuple[NodeId, LeaseHeartbeat]] = {}
@@ -212,7 +213,7 @@ class FailureDetector(TableListener):
             if registration is not None and not registration.is_fenced:
                 self._fence(registration, FenceReason.SILENT)
                 self._leases.grant(key, REGISTRATION_RETRY_MS, now_ms)
-        self._expiry_due_s = now_s + (self._leases.next_expiry_ms() - now_ms) / 1000
+        self._expiry_due_s = now_s + min(self._leases.next_expiry_ms() - now_ms, EXPIRY_CHECK_MS_MAX) / 1000
 
     def _fence(self, registration: Registration, reason: FenceReason) -> None:
         now_ms = int(self._env.clock.monotonic() * 1000)
