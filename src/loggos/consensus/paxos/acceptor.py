@@ -126,8 +126,7 @@ class Acceptor(Core):
             first = entries[0].slot
             if first <= self.last_vote + 1 or first <= log.chosen + 1:
                 self.last_vote = last
-            if not self.must_sync:  # otherwise that write takes the promise along
-                self.save_promise()
+            self.save_promise()
             self.send_after(sender, Accepted(ballot, first, last, log.chosen))
 
     def is_new_entry(self, held: Entry | None, entry: Entry) -> bool:

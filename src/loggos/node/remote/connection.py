@@ -143,24 +143,25 @@ class RemoteConnection(asyncio.Protocol):
     # --- sending ----------------------------------------------------------------------------------------------------------------
 
     def post(self, buffers: list[Buffer], *, defer: bool = False) -> None:
-        """Send encoded messages to the child process. With `defer`, they wait for the next call without it.
+        """Send encoded messages to the child process. With `defer`, they wait for the next `flush`.
 
         A child process with too much unread data is disconnected.
         """
-        if self.closed or self._transport is None or self._transport.is_closing():
+        if self.closed or self._transport is None:
             return
         self._outgoing += buffers
         self._outgoing_bytes += sum(map(len, buffers))
         if self._outgoing_bytes + self._transport.get_write_buffer_size() > self._server.queue_bytes_max:
             self.disconnect("too much unread output")
-        elif self._outgoing and not defer:
-            self._transport.writelines(self._outgoing)
-            self._outgoing = []
-            self._outgoing_bytes = 0
+        elif not defer:
+            self.flush()
 
     def flush(self) -> None:
-        """Send the deferred messages to the child process."""
-        self.post([])
+        """Send the queued messages to the child process."""
+        if self._outgoing and not self.closed and self._transport is not None and not self._transport.is_closing():
+            self._transport.writelines(self._outgoing)
+        self._outgoing = []
+        self._outgoing_bytes = 0
 
     def is_full(self) -> bool:
         """Return whether so much output is queued for the child process that sending it a snapshot should pause."""
