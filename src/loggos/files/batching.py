@@ -1,4 +1,4 @@
-"""Lets concurrent requests share round trips: the quorum check before a linearizable read, and the sync of small writes.
+"""Lets concurrent requests share round trips: the quorum check before a read, the sync of small writes, and a log entry.
 
 A round trip to a quorum or to the disks costs the same however many requests share it. Under load, batches are therefore spaced
 slightly apart, so that they grow. A single client never waits.

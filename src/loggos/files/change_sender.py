@@ -5,6 +5,9 @@ works like a Kafka broker epoch. It is proposed repeatedly until the local copy 
 epoch has expired. In the second case the batch can never be applied, so its changes are sent again in the next epoch. A leader
 election therefore delays clients but causes no error. The outcome is unknown only if the request times out, or another process
 replaces this one.
+
+The clients of a batch usually send their next changes at once. The next batch waits briefly for them, because they would
+otherwise stay split into two groups that each pay for a log entry. A single client never waits.
 """
 
 from __future__ import annotations
@@ -18,11 +21,13 @@ import msgspec
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.ids import Index
 from loggos.base.state_machine import Command, Outcome
+from loggos.files.batching import batch_gap_s
 from loggos.files.commands import AcquireLease, BeginUpload, ChangeBatch, ReleaseLease
 from loggos.files.context import FilesContext, resolve_future
 from loggos.files.errors import ErrorKind, FilesError
 from loggos.files.limits import BATCH_CHANGES_BYTES, BATCH_CHANGES_MAX, CHANGE_TIMEOUT_MS, RETRY_MS
 from loggos.files.state_machine import FILES, ChangeResult
+from loggos.node.alarm import Alarm
 from loggos.node.log_listeners import BaseLogListener
 
 NO_QUORUM: Final = "This node cannot reach a quorum of its cluster"
@@ -53,6 +58,9 @@ class ChangeSender(BaseLogListener):
         self._in_flight: list[_PendingChange] = []
         self._batch: ChangeBatch | None = None
         self._serial = 0
+        self._began_s = 0.0  # when the last batch was first proposed
+        self._awaited = 0  # the changes that the next batch waits for: as many as were in or behind the last one
+        self._alarm = Alarm(self._loop, self._advance)
         self._is_proposed = False  # The batch was proposed, and the log has not reported an outcome yet.
         self._timer: asyncio.TimerHandle | None = None
         context.log.subscribe(FILES, self)
@@ -68,10 +76,10 @@ class ChangeSender(BaseLogListener):
 
         Unless `waits_forever` is true, the result is an error after CHANGE_TIMEOUT_MS.
         """
-        if not self._queue and self._batch is None:
-            self._loop.call_soon(self._advance)
         until_s = None if waits_forever else self._loop.time() + CHANGE_TIMEOUT_MS / 1000
         self._queue.append(waiting := _PendingChange(change, self._loop.create_future(), until_s))
+        if self._batch is None and len(self._queue) in (1, self._awaited):
+            self._loop.call_soon(self._advance)
         self._timer = self._timer or self._loop.call_later(RETRY_MS / 1000, self._tick)
         return waiting.done
 
@@ -109,14 +117,23 @@ class ChangeSender(BaseLogListener):
     def _advance(self) -> None:
         if self._batch is not None:
             self._check_receipt(self._batch)
-        if self._batch is None and self._queue and (epoch := self.epoch):
-            self._batch = self._next_batch(epoch)
-            self._propose(self._batch)
+        if self._batch is not None or not self._queue or not (epoch := self.epoch):
+            return
+        now_s = self._loop.time()
+        if len(self._queue) < self._awaited:
+            wait_ms = int((self._began_s + batch_gap_s(self._awaited) - now_s) * 1000)
+            if wait_ms > 0:
+                self._alarm.within(wait_ms)
+                return
+        self._began_s = now_s
+        self._batch = self._next_batch(epoch)
+        self._propose(self._batch)
 
     def _check_receipt(self, batch: ChangeBatch) -> None:
         receipt = self._context.machine.receipts[batch.node]
         own = (batch.epoch, batch.serial)
         if receipt.done == own:
+            self._awaited = min(len(self._in_flight) + len(self._queue), BATCH_CHANGES_MAX)
             for waiting, result in zip(self._in_flight, receipt.results, strict=True):
                 if not waiting.done.done():
                     waiting.done.set_result(result)
