@@ -29,19 +29,18 @@ class SnapshotTrigger(BaseLogListener):
         self._bytes = 0
         self._is_watching = False
 
-    @property
-    def _threshold_bytes(self) -> int:
-        return max(REPLAY_BYTES, len(self._leaves) * LEAF_ENTRIES_MAX // 2)
-
     def applied(self, index: Index, command: bytes, outcome: Any) -> None:
         """Add an applied log command's size to the bytes that a restart would replay, and schedule a snapshot if needed."""
         self._bytes += len(command)
-        if not self._is_watching and self._bytes > self._threshold_bytes:
+        if not self._is_watching and self._bytes > REPLAY_BYTES:
             self._is_watching = True
             self._loop.call_later(IDLE_CHECK_MS / 1000, self._check, self._bytes)
 
     def _check(self, before: int) -> None:
-        if self._bytes == before or self._bytes > REPLAY_BUSY_FACTOR * self._threshold_bytes:
+        threshold_bytes = max(REPLAY_BYTES, len(self._leaves) * LEAF_ENTRIES_MAX // 2)
+        if self._bytes <= threshold_bytes:
+            self._is_watching = False
+        elif self._bytes == before or self._bytes > REPLAY_BUSY_FACTOR * threshold_bytes:
             self._bytes = 0
             self._is_watching = False
             self._snapshot()

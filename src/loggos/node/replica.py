@@ -434,13 +434,7 @@ class Replica:
         try:
             if self.ticker.is_idle and started >= self._clock_due_s:
                 self._advance_clock(started)
-            destination = self.leader_tracker.destination
-            if self.barriers.waiting and destination != NO_NODE:
-                self.engine.read_barrier(self.barriers.start())
-            if destination == self.node:
-                self._propose_queued()
-            elif self.outbox.queue:
-                self._forward_queued(destination)
+            self._submit()
             while (ready := self.engine.ready()) is not None:
                 self._handle_ready(ready)
                 if not self.engine.has_ready():
@@ -465,19 +459,22 @@ class Replica:
         elif not self._idle_ms():
             self.ticker.hurry()
 
-    def _propose_queued(self) -> None:
-        self._group_commit.check_chosen()
-        while self.outbox.queue and not self.writes_stopped and self._group_commit.should_propose(self.links.quorum_ms):
-            self._group_commit.record_proposal()
-            taken = self.engine.propose(encode_batch(self.next_stamps(), self.outbox.take(BATCH_BYTES_MAX)))
-            assert taken, "the engine rejected a batch although can_propose() was True"
-
-    def _forward_queued(self, leader: NodeId) -> None:
-        if self.mesh.is_writable(leader) and not self.writes_stopped:
+    def _submit(self) -> None:
+        """Pass queued linearizable reads to the consensus engine, and propose queued commands or forward them to the leader."""
+        destination = self.leader_tracker.destination
+        if self.barriers.waiting and destination != NO_NODE:
+            self.engine.read_barrier(self.barriers.start())
+        if destination == self.node:
+            self._group_commit.check_chosen()
+            while self.outbox.queue and not self.writes_stopped and self._group_commit.should_propose(self.links.quorum_ms):
+                self._group_commit.record_proposal()
+                taken = self.engine.propose(encode_batch(self.next_stamps(), self.outbox.take(BATCH_BYTES_MAX)))
+                assert taken, "the engine rejected a batch although can_propose() was True"
+        elif self.outbox.queue and self.mesh.is_writable(destination) and not self.writes_stopped:
             self.engine.set_has_waiters(True)  # at once, so that a heartbeat reply after this frame does not report the opposite
             while self.outbox.queue:
                 runs = self.outbox.take(BATCH_BYTES_MAX)
-                self.mesh.post(leader, frame(_FORWARD, EPOCH.pack(self.outbox.epoch), *runs))
+                self.mesh.post(destination, frame(_FORWARD, EPOCH.pack(self.outbox.epoch), *runs))
 
     def next_stamps(self) -> Stamps:
         """Return the header values of the next log entry: wall time, the cluster's monotonic clock, and the feature level."""
@@ -488,15 +485,16 @@ class Replica:
             self.persister.add(ready)  # first, so that the disk works during the rest of this turn
         if ready.messages:
             self._send(ready.messages)
+            self.mesh.flush()  # so that the peers work while this node applies
         if ready.status is not None:
             self.leader_tracker.update(ready.status)
         if ready.committed:
-            self.mesh.flush()  # so that the peers work while this node applies
             self._apply(ready.committed)
             self.leader_tracker.apply_pending()
         for context, slot in ready.reads:
             self.barriers.granted(context, slot)
-        self.barriers.complete_applied(self.registry.slot, self.registry.index)
+        if ready.committed or ready.reads:
+            self.barriers.complete_applied(self.registry.slot, self.registry.index)
         for node in ready.send_snapshot:
             self.snapshots.sender.send(node)
 
@@ -579,9 +577,10 @@ class Replica:
             self.engine.compact(compactable)
 
     def snapshot_installed(self) -> None:
-        """After a peer's snapshot has replaced this node's state, put the cluster membership that it contains into effect."""
+        """After a peer's snapshot has replaced this node's state, put its membership into effect, and complete the reads."""
         self.stored_chosen = max(self.stored_chosen, self.registry.slot)
         self.on_membership()
+        self.barriers.complete_applied(self.registry.slot, self.registry.index)
 
     def stop_writes(self, reason: str) -> None:
         """Reject all writes until this node is restarted, so that an operator can determine which replica is correct."""

@@ -124,16 +124,8 @@ class Paxos(Reconfiguration):
         """Return the caller's next I/O work (entries to write, messages to send, entries to apply), or None if there is none."""
         log = self.log
         committed = self.deliver(log.entries, log.chosen) if self.delivered < log.chosen else ()
-        lead = self.lead
-        if lead is not None:
-            if lead.campaign is not None:
-                self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
-            if lead.unsent:
-                self.replicate(lead)
-            elif lead.announced < log.chosen:
-                self.announce(lead)
-            if self.waiting and self.can_start_round():
-                self.start_round(lead)
+        if self.lead is not None:
+            self.flush_leader(self.lead)
         if not self.pending_writes and not log.unsaved:
             self.durable_chosen = log.chosen  # no entries are being written
         if self.saved.chosen < self.config_slot:

@@ -263,6 +263,17 @@ class Leader(Follower):
 
     # --- replication ------------------------------------------------------------------------------------------------------------
 
+    def flush_leader(self, lead: Leadership) -> None:
+        """Send the unsent log entries, or else announce newly committed slots. Then ask the followers to confirm reads."""
+        if lead.campaign is not None:
+            self.close_open_slots(lead)  # a membership change that slots were waiting for may have been delivered as a no-op
+        if lead.unsent:
+            self.replicate(lead)
+        elif lead.announced < self.log.chosen:
+            self.announce(lead)
+        if self.waiting and self.can_start_round():
+            self.start_round(lead)
+
     def replicate(self, lead: Leadership) -> None:
         """Send the followers the log entries that the leader has not sent yet, along with its chosen prefix."""
         lead.announced = self.log.chosen
@@ -302,10 +313,9 @@ class Leader(Follower):
         A follower is skipped if it can infer the commit from its own and the leader's acceptance of the entries.
         """
         chosen = lead.announced = self.log.chosen
-        announcement = None
+        announcement = Accept(lead.ballot, (), chosen)
         for node, peer in lead.peers.items():
             if peer.has_waiters and min(peer.voted, peer.leader_vote_sent, lead.voted) < chosen:
-                announcement = announcement or Accept(lead.ballot, (), chosen)
                 self.send(node, announcement)
 
     def split_into_messages(self, entries: list[Entry]) -> list[tuple[Entry, ...]]:

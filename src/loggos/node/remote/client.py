@@ -103,6 +103,7 @@ class RemoteLog:
         self._required_level = max(followed.level for followed in machines.values())
         self._outboxes = {priority: Outbox(node, 0, REMOTE_CREDIT_BYTES) for priority in Priority}
         self._barriers = BarrierQueue(BARRIER_TIMEOUT_MS / 1000)
+        self._has_freed_space = False  # the entry being applied, which may span frames, has a command of this process
         self._barriers_in_flight: dict[int, None] = {}  # the ids of the barrier requests that await a reply
         self._leader = NO_NODE
         self._leader_cluster_ms = 0
@@ -417,10 +418,9 @@ class RemoteLog:
     def _on_batch(self, body: bytes) -> None:
         batch = decode_batch(body)
         self._mirrors.stamps = self._check_level(batch.stamps)
-        has_own = False
         for item in batch.items:
             is_own = item.owner == self._connection
-            has_own = has_own or is_own
+            self._has_freed_space |= is_own
             answer = self._own_callback(item) if is_own else None
             outcome = self._mirrors.apply_item(item, is_own)
             if answer is not None:
@@ -428,7 +428,8 @@ class RemoteLog:
         if batch.is_done:
             self._mirrors.done(batch.applied)
             self._complete_barriers()
-            if has_own:
+            if self._has_freed_space:
+                self._has_freed_space = False
                 self._notify_writable()
 
     def _own_callback(self, item: BatchItem) -> OutcomeCallback | None:
