@@ -87,3 +87,12 @@ async def test_pages_of_other_sites_are_refused(play):
 async def test_a_name_from_another_machine_is_not_believed(play):
     assert "loopback only" in (await play.ask("PUT", "/d", "MKDIRS")).json["message"]
     assert b"/user/dr.who" in await said(play, b"GET /webhdfs/v1?op=GETHOMEDIRECTORY HTTP/1.0\r\n\r\n")
+
+
+@story(nodes=1)
+async def test_a_name_is_decoded_once_and_a_plus_is_a_space_only_in_the_query(play):
+    """Hadoop once broke names with a percent sign or a plus sign (HDFS-14423)."""
+    await play.put("/a+%41", b"x")
+    rename = b"PUT /webhdfs/v1/a+%2541?op=RENAME&user.name=root&destination=/b+%2B%2541%26%3D;% HTTP/1.1\r\nHost: n1\r\n\r\n"
+    assert statuses(await said(play, rename)) == [200]
+    assert await play.get("/b +%41&=;%") == b"x"

@@ -182,3 +182,17 @@ def test_a_waiting_fetch_is_woken_only_by_the_last_replica() -> None:
     assert not woken
     node.partition.on_follower_ack(Replica(3, 30), 1)
     assert woken
+
+
+def test_a_truncated_batch_is_neither_written_nor_acknowledged_when_another_takes_its_offset() -> None:
+    """Kafka's group coordinator acknowledged such writes (KAFKA-20634)."""
+    node = Node()
+    node.set_in_sync(1, 2)
+    heard = node.produce()
+    node.set_in_sync(1, 2, leader=2, epoch=2, change=2)
+    node.partition.truncate_to_leader(LeaderLog(0, 1, 0, (LeaderEpoch(2, 0),)))
+    assert node.partition.log.unwritten == []
+    node.append(epoch=2)
+    node.flush()
+    node.partition.update_watermark(1)
+    assert [each.error for each in heard] == [Code.NOT_LEADER_OR_FOLLOWER]

@@ -16,6 +16,7 @@ from loggos.files.service import FileService
 from loggos.files.sessions import Session
 from loggos.files.webhdfs.authentication import Authenticator
 from loggos.files.webhdfs.call import WebHdfsCall, unknown_operation
+from loggos.files.webhdfs.open_create_append import is_first_step
 from loggos.files.webhdfs.rights import RIGHTS, administrator, depends_on_public_rules
 from loggos.files.webhdfs.sign_in import WebHdfsSessions
 from loggos.security.grants import Operation
@@ -78,16 +79,17 @@ async def make_shared_ancestors(call: WebHdfsCall) -> None:
     """
     grants = call.grants
     tree = call.machine.tree
-    if grants is None or (call.op == "CREATE" and not call.flag("createparent", True)):
+    if grants is None or (call.op == "CREATE" and (is_first_step(call) or not call.flag("createparent", True))):
         return
     shared = _nearest_outside(grants, call.path)
+    if shared == "/":
+        return
+    await call.files.read_barrier()  # Another node may just have deleted or moved the directory.
     if tree.resolve(paths.split(shared)).node is not None:
         return
-    await call.files.read_barrier()
     resolved = checks.resolve_for_write(tree, call.by, shared)
-    if resolved.node is None:
-        call.machine.names.check_new(call.by, resolved, 0)
-        await call.files.sender.submit(MakeDirectories(replace(call.files.superuser, token=call.by.token), shared))
+    call.machine.names.check_new(call.by, resolved, 0)
+    await call.files.sender.submit(MakeDirectories(replace(call.files.superuser, token=call.by.token), shared))
 
 
 def _nearest_outside(grants: PathGrants, path: str) -> str:

@@ -64,10 +64,17 @@ def _quoted(path: str) -> str:
     return quote(path, safe="/+&=").replace("CREATE", "%43REATE")
 
 
+def is_first_step(call: WebHdfsCall) -> bool:
+    """Return whether the request is only answered with the URL of a second one, which transfers the data."""
+    if SECOND_STEP in call.params or call.flag("data"):
+        return False
+    return bool(call.files.context.section.redirects) or call.flag("noredirect")
+
+
 async def _in_two_steps(
     check: Callable[[WebHdfsCall], None], second: Callable[[WebHdfsCall], Awaitable[HttpResponse]], call: WebHdfsCall
 ) -> HttpResponse:
-    if SECOND_STEP in call.params or call.flag("data") or not (call.files.context.section.redirects or call.flag("noredirect")):
+    if not is_first_step(call):
         return await second(call)
     try:
         check(call)
