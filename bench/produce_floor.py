@@ -1,4 +1,4 @@
-"""Lower bounds for Produce and Fetch: bare Python that makes only the necessary system calls and checksums (decision 80).
+"""Lower bounds for Produce and Fetch: bare Python that makes only the necessary system calls and checksums (decision 7).
 
     python bench/produce_floor.py DIRECTORY
 
