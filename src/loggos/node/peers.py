@@ -301,6 +301,8 @@ class _Inbound(asyncio.Protocol):
         self._mesh = mesh
         self.reader = FrameReader(self._frame)
         self.hello: Hello | None = None
+        self._node = NO_NODE
+        self._incarnation = Incarnation(0)
         self._early_bytes = 0  # bytes received before the hello was complete
         self._transport: asyncio.Transport | None = None
         self._deadline: asyncio.TimerHandle | None = None  # for the hello
@@ -333,12 +335,13 @@ class _Inbound(asyncio.Protocol):
         elif self.hello is None:
             raise PeerError("the connection does not begin with a hello")
         elif self._mesh.receiver is not None and self._transport is not None and not self._transport.is_closing():
-            self._mesh.senders[self.hello.node] = None
-            self._mesh.receiver.peer_frame(NodeId(self.hello.node), Incarnation(self.hello.incarnation), kind, body)
+            self._mesh.senders[self._node] = None
+            self._mesh.receiver.peer_frame(self._node, self._incarnation, kind, body)
 
     def _on_hello(self, hello: Hello) -> None:
         self._mesh.check_hello(hello)
-        node = NodeId(hello.node)
+        node = self._node = NodeId(hello.node)
+        self._incarnation = Incarnation(hello.incarnation)
         older = self._mesh.receiving.get(node)
         self.hello = hello
         self._end_handshake()
@@ -369,7 +372,7 @@ class _Inbound(asyncio.Protocol):
         self._mesh.inbound.pop(self, None)
         self._end_handshake()
         self._transport = None
-        node = NodeId(self.hello.node) if self.hello is not None else NO_NODE
+        node = self._node
         if self._mesh.receiving.get(node) is self:
             del self._mesh.receiving[node]
             link = self._mesh.links[node]
@@ -403,7 +406,7 @@ class PeerMesh:
         self._handshakes_max = handshakes_max
         self.receiving: dict[NodeId, _Inbound] = {}
         self.links = {node: PeerLink(self, node, address) for node, address in addresses.items() if node != hello.node}
-        self.senders: dict[int, None] = {}  # the peers that have sent a frame since the owner cleared this
+        self.senders: dict[NodeId, None] = {}  # the peers that have sent a frame since the owner cleared this
         self.gate: PeerGate | None = None  # without one, the peers are those in `addresses`
         self._server: Server | None = None
         self.posted: dict[PeerLink, list[Buffer]] = {}

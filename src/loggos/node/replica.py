@@ -53,6 +53,7 @@ DISK_ANSWER_TIMEOUT_MS: Final = 400
 DISK_BYTES_PER_MS_MIN: Final = 8 << 10
 DISK_HANG_STOP_MS: Final = 30_000  # the node stops when a write has hung for this long
 IDLE_CHECK_MS: Final = 250  # an idle replica checks its disk, snapshots and checksums this often; their deadlines are seconds
+BUSY_CHECK_MS: Final = 50
 CLOCK_LAG_MS_MAX: Final = 2  # the events of one wake-up share one reading of the engine's clock
 # These are needed for every message, and enum lookups are slow.
 _MESSAGE: Final = FrameType.MESSAGE
@@ -65,6 +66,15 @@ class Replica:
 
     The `make_*` methods create its components, so that tests can substitute faulty ones.
     """
+
+    # CPython looks up attributes and methods more slowly if an instance's dictionary has more than 30 keys.
+    __slots__ = (
+        "__weakref__", "_avoids_leading", "_checked_s", "_chosen_at_start", "_clock_due_s", "_fatal", "_group_commit",
+        "_handlers", "_has_recovered", "_level", "_on_established", "_on_recovered", "_ticking", "_turn_scheduled", "activator",
+        "barriers", "consistency", "engine", "env", "leader_tracker", "levels", "links", "log", "mesh", "metrics", "node",
+        "on_membership", "outbox", "persister", "registry", "running_clock", "snapshots", "space", "stopped", "stored_chosen",
+        "tail", "ticker", "writes_stopped",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -91,7 +101,6 @@ class Replica:
         self._fatal = fatal
         self._on_established = on_established
         self._on_recovered = on_recovered
-        self._loop = env.loop
         self.outbox = Outbox(node, env.entropy.below(1 << 16))
         self.registry = make_registry(self.outbox.is_mine)
         self.levels = ClusterLevels(self.registry.levels, mesh.links)
@@ -116,7 +125,7 @@ class Replica:
         self._turn_scheduled = False
         self.ticker = Ticker(env, self._on_timer)
         self._clock_due_s = 0.0
-        self._check_due_s = 0.0
+        self._checked_s = float("-inf")
         self.stopped = False
         self._avoids_leading = False
         self._group_commit = GroupCommit(engine, self.outbox, env.clock, env.loop, self.schedule)
@@ -218,8 +227,8 @@ class Replica:
     def _tick(self, now: float) -> None:
         """Run the timers of this replica and of the services."""
         self.engine.set_has_waiters(self.registry.listeners.has_waiters())
-        if now >= self._check_due_s or not self.ticker.is_idle:
-            self._check_due_s = now + IDLE_CHECK_MS / 1000
+        if (now - self._checked_s) * 1000 >= (IDLE_CHECK_MS if self.ticker.is_idle else BUSY_CHECK_MS):
+            self._checked_s = now
             self.check_disk()
             self.barriers.expire(now)
             self.snapshots.tick()
@@ -298,7 +307,7 @@ class Replica:
             self.registry.listeners.on_peer_message(machine, self.node, message)
         else:
             self.mesh.post(node, frame(FrameType.PEER_MESSAGE, bytes((machine,)), message))
-            self._loop.call_soon(self.mesh.flush)
+            self.env.loop.call_soon(self.mesh.flush)
 
     def read_barrier(self, done: Callable[[Index | None], None]) -> None:
         """Call `done(index)` once this node has applied all writes acknowledged so far, or `done(None)` on a timeout."""
@@ -419,7 +428,7 @@ class Replica:
         """Process pending proposals, messages and commits in the next event loop iteration, unless that is already scheduled."""
         if not self._turn_scheduled and not self.stopped:
             self._turn_scheduled = True
-            self._loop.call_soon(self._turn)
+            self.env.loop.call_soon(self._turn)
 
     def run_ready(self) -> None:
         """Run a turn at once if the engine has work, unless one is scheduled. Only a callback of the event loop may call this."""

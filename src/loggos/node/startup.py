@@ -474,7 +474,7 @@ class ClusterMember:
                 logged = reason
                 self.log("no leader", **reason)
 
-    def _no_leader_fields(self, replica: Replica, answering: dict[int, None]) -> dict[str, Any]:
+    def _no_leader_fields(self, replica: Replica, answering: dict[NodeId, None]) -> dict[str, Any]:
         """Return log fields that explain why there is no leader: the voters that are missing, silent, or have lost their data.
 
         `answering` holds the peers that have recently sent a message. A node that has lost its own data cannot judge the others,

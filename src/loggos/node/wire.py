@@ -138,6 +138,7 @@ PROTOCOL: Final = 7
 # handshake, but it rejects another number.
 PROTOCOL_OF_ENGINE: Final = {PAXOS: PROTOCOL, RAFT: 1000 + PROTOCOL}
 _TYPE_CRCS: Final = [crc32c(bytes((kind,))) for kind in range(256)]
+_HEAD_BYTES: Final = HEAD.size
 _JOINED_BYTES_MAX: Final = 4 << 10  # up to here, a copy costs less than the event loop's write of several buffers
 _hello_decoder = msgspec.json.Decoder(Hello)
 
@@ -185,30 +186,33 @@ class FrameReader:
 
     def feed(self, data: bytes) -> None:
         """Process received bytes, and deliver each frame that they complete. Raises PeerError for an invalid frame."""
-        self._pieces.append(data)
-        self.partial_bytes += len(data)
-        if self.partial_bytes < self._wanted:
-            return
-        buffer = self._pieces[0] if len(self._pieces) == 1 else b"".join(self._pieces)
-        offset = 0
-        end = len(buffer)
-        self._wanted = HEAD.size
-        while end - offset >= HEAD.size:
-            size, crc, kind = HEAD.unpack_from(buffer, offset)
+        if self._pieces:
+            self._pieces.append(data)
+            self.partial_bytes += len(data)
+            if self.partial_bytes < self._wanted:
+                return
+            data = b"".join(self._pieces)
+            self._pieces = []
+            self.partial_bytes = 0
+        start = 0
+        available = len(data)
+        while (end := start + _HEAD_BYTES) <= available:
+            size, crc, kind = HEAD.unpack_from(data, start)
             if not 5 <= size <= PEER_FRAME_BYTES_MAX:
                 if size >> 16 == 0x1603:  # how a TLS handshake begins
                     raise PeerError("it uses TLS, and this node is not secured: add the [security] section here too")
                 raise PeerError(f"a peer frame has the invalid size of {size} bytes; the limit is {PEER_FRAME_BYTES_MAX}")
-            if end - offset < size + 4:
-                self._wanted = size + 4
+            end = start + 4 + size
+            if end > available:
                 break
-            body = buffer[offset + HEAD.size : offset + size + 4]
+            body = data[start + _HEAD_BYTES : end]
             if crc32c(body, _TYPE_CRCS[kind]) != crc:
                 raise PeerError(f"a peer frame of {size} bytes fails its checksum")
-            offset += size + 4
-            known = self._types.get(kind)
-            if known is None:
+            if kind not in self._types:
                 raise PeerError(f"a peer frame has the unknown type {kind}: run the same Loggos version on all nodes")
-            self._sink(known, body)
-        self._pieces = [buffer[offset:]] if offset < end else []
-        self.partial_bytes = end - offset
+            self._sink(self._types[kind], body)
+            start = end
+        if start < available:
+            self._pieces = [data[start:]]
+            self.partial_bytes = available - start
+            self._wanted = end - start
