@@ -245,14 +245,17 @@ def large_file(system: System, seconds: float) -> list[Sample]:
 
 
 def renames(clients: int, system: System, seconds: float) -> list[Sample]:
-    """Return the renames per second of clients that each have one file."""
+    """Return the renames per second of clients that each have one file. They use the leader's node, or the NameNode."""
+    port = system.webhdfs_port
+    if cluster := system.cluster:  # otherwise the elections would decide which system has the additional hop
+        port += cluster.client_port(cluster.leader()) - cluster.base_port
     root = _fresh_root()
     paths = [f"{root}/{number}/file" for number in range(clients)]
     meter = _Meter(system)
     numbers = _TimedNumbers(meter, seconds)
-    _metered(meter, webhdfs.transfer(system.webhdfs_port, "CREATE", paths, 0, clients))
-    sample = _metered(meter, webhdfs.rename(system.webhdfs_port, paths, numbers)).rate(numbers.count)
-    _metered(meter, webhdfs.delete(system.webhdfs_port, root))
+    _metered(meter, webhdfs.transfer(port, "CREATE", paths, 0, clients))
+    sample = _metered(meter, webhdfs.rename(port, paths, numbers)).rate(numbers.count)
+    _metered(meter, webhdfs.delete(port, root))
     return [sample]
 
 
