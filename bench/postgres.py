@@ -19,6 +19,7 @@ from loggos import __version__
 from loggos.bench import report, rounds, workspace
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
+from loggos.fleet.runner.cgroups import own_directories
 from loggos.security.profile import load_profile
 from loggos.testing import start_cluster
 
@@ -39,8 +40,9 @@ WORKLOADS: Final = (  # the title, the script, the transactions of each client, 
 )
 
 
-def _pgbench(url: str, *options: str) -> str:
-    return run([find_programs() / "pgbench", *options, url])
+def _pgbench(url: str, *options: str, cgroup: Path | None = None) -> str:
+    enter = ("sh", "-c", 'echo 0 > "$0/cgroup.procs" && exec "$@"', str(cgroup)) if cgroup else ()
+    return run([*enter, find_programs() / "pgbench", *options, url])
 
 
 def _await_archive(url: str) -> None:
@@ -64,6 +66,11 @@ def _measure(api: FleetClient, share: float, repeats: int, result: report.Report
     _pgbench(stable, "--initialize", "--quiet", f"--scale={CLIENTS}")
     _await_archive(direct)
     relay = next(child for child in runner.children() if child.name() == "loggos-relay")
+    cgroup = own_directories(Path(f"/proc/{client.pid}")).get("")  # by which the kernel recognises a task
+    if cgroup == own_directories(Path("/proc/self")).get(""):
+        cgroup = None
+        result.problems.append("the stable address uses the relay, since the runner is not root or has no cgroups")
+    ways = {"direct": (direct, cgroup), "stable address": (stable, cgroup), "relay": (stable, None)}
     rows: list[tuple[str, ...]] = []
     for title, script, full_count, floor, goal in WORKLOADS:
         count = max(int(full_count * share), 1)
@@ -72,17 +79,19 @@ def _measure(api: FleetClient, share: float, repeats: int, result: report.Report
         _pgbench(direct, *options)  # warms up
         rates = defaultdict[str, list[float]](list)
         cpu_s = defaultdict[str, float](float)
-        for url in rounds.in_turns([direct, stable], repeats):
+        for way in rounds.in_turns(list(ways), repeats):
+            url, inside = ways[way]
             before_s = sum(relay.cpu_times()[:2])
-            rates[url] += map(float, re.findall(r"^tps = ([\d.]+)", _pgbench(url, *options), re.M)[-1:])
-            cpu_s[url] += sum(relay.cpu_times()[:2]) - before_s
-        medians = (f"{median(rates[url]):,.0f}" for url in (direct, stable))
-        relay_us = 1e6 * cpu_s[stable] / (CLIENTS * count * repeats)
-        ratio = rounds.ratio(rates[stable], rates[direct])
-        rows.append((title, *medians, ratio, f"{floor:g}×", f"{goal:g}×", f"{relay_us:,.0f} µs"))
-        if median(rates[stable]) < floor * median(rates[direct]):
+            rates[way] += map(float, re.findall(r"^tps = ([\d.]+)", _pgbench(url, *options, cgroup=inside), re.M)[-1:])
+            cpu_s[way] += sum(relay.cpu_times()[:2]) - before_s
+        for way in ways:
+            ratio = "" if way == "direct" else rounds.ratio(rates[way], rates["direct"])
+            targets = (f"{floor:g}×", f"{goal:g}×") if way == "stable address" else ("", "")
+            relay_us = 1e6 * cpu_s[way] / (CLIENTS * count * repeats)
+            rows.append((title, way, f"{median(rates[way]):,.0f}", ratio, *targets, f"{relay_us:,.0f} µs"))
+        if median(rates["stable address"]) < floor * median(rates["direct"]):
             result.problems.append(f"{title} misses its floor of {floor:g}× of a direct connection")
-    columns = ("workload", "direct", "stable address", "stable ÷ direct", "floor", "goal", "the relay's CPU per transaction")
+    columns = ("workload", "connection", "rate", "÷ direct", "floor", "goal", "the relay's CPU per transaction")
     result.tables.append(report.Table("Transactions per second", columns, rows))
 
 

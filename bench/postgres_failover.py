@@ -46,6 +46,7 @@ def main() -> int:
             pauses[kind].append(site.fail_over(kind))
     result.facts["system"] = run([find_programs() / "postgres", "--version"])
     result.facts["method"] = "the longest time without a commit through the stable addresses of the two other machines"
+    result.facts["connections"] = "redirected by the kernel" if site.redirects else "through the relay"
     result.facts["checked"] = f"{len(site.commits):,} acknowledged commits: none lost, and none by a deposed primary"
     rows = [_row(LABELS[kind], each, "goal 3 s" if kind in PLANNED else "") for kind, each in pauses.items()]
     if unplanned := [each for kind in FAULTS for each in pauses.get(kind, ())]:

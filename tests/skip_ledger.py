@@ -179,6 +179,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-mount": lambda: not may_mount(),
     "no-pid-namespace": lambda: not may_make_pid_namespace(),
     "no-network-namespace": lambda: not may_make_networks(),
+    "no-redirects": lambda: not runner_harness().may_redirect(),
     "no-cgroups": lambda: not runner_harness().may_use_cgroups(),
     "no-containers": lambda: not runner_harness().may_run_containers(),
     "no-other-users": lambda: not runner_harness().may_change_users(),

@@ -51,6 +51,9 @@ class FleetConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     proxy_all_interfaces: bool = False
     """The default of `all_interfaces` in a fleet file's [proxy]. `loggos init` sets it when it prefers a private address to a
     public one, and `loggos join` copies it."""
+    direct_connections: bool = True
+    """Whether the kernel connects tasks straight to a PostgreSQL primary, where the runner is root. Otherwise all connections
+    go through the relay."""
 
     def __post_init__(self) -> None:
         """Raise ValueError for settings that contradict each other or the node's own."""

@@ -16,16 +16,16 @@ from loggos.fleet.runner.layout import Layout
 from tests.cli.kit import DEADLINE_S, environment
 from tests.waiting import wait_for, wait_gone
 
-# The host's cgroups are covered, because runners with equal directories would share one. /mnt is common to all machines.
+# /mnt is common to all machines.
 MOUNTS = """
 mount -n -t tmpfs -o mode=755 tmpfs /run
 mkdir /run/etc /run/overlay
 mount -n -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/overlay overlay /etc
 rm -rf /etc/loggos /etc/loggos.toml
-mount -n -t tmpfs -o ro tmpfs /sys/fs/cgroup
 mount -n --bind ../lib /var/lib
 mount -n --bind ../../mnt /mnt
 """
+COVER_CGROUPS = "mount -n -t tmpfs -o ro tmpfs /sys/fs/cgroup"  # or a runner that loses power leaves its cgroups on the host
 # A first deployment installs Patroni and the application's packages on each machine, and all machines share the host's cores.
 APPLY_DEADLINE_S = 3 * DEADLINE_S
 PROGRAMS = {"loggos": f'exec "{sys.executable}" -m loggos "$@"', "sudo": 'exec env -u LOGGOS_PROFILE "$@"'}
@@ -34,7 +34,7 @@ PROGRAMS = {"loggos": f'exec "{sys.executable}" -m loggos "$@"', "sudo": 'exec e
 class Machine:
     """Runs shell commands as root in `home`, with `variables`. Its address is 10.0.0.`number`."""
 
-    def __init__(self, stack, network, root, number):
+    def __init__(self, stack, network, root, number, has_cgroups=False):
         self.home = root / str(number) / "home"
         self.log = self.home.parent / "output"
         programs = self.home.parent / "bin"
@@ -49,7 +49,8 @@ class Machine:
         self._number = number
         self._in_network = network.add_machine(number)
         self.set_address(f"10.0.0.{number}")
-        self._mounts = self._hold(stack, [*self._in_network, "unshare", "--mount", "--propagation=private"], MOUNTS)
+        mounts = MOUNTS if has_cgroups else MOUNTS + COVER_CGROUPS
+        self._mounts = self._hold(stack, [*self._in_network, "unshare", "--mount", "--propagation=private"], mounts)
         self._processes = stack.enter_context(ExitStack())
         self.cut_power()
 

@@ -159,6 +159,24 @@ def test_the_primary_is_checked_rarely_only_while_it_passes_and_no_connection_co
     run(scenario)
 
 
+@pytest.mark.slow
+def test_only_a_primary_that_passes_and_is_not_stopping_has_a_lease():
+    async def scenario(rig):
+        leases = []
+        grant = lambda task, lease_s: leases.append((task, bool(lease_s)))
+        one, two = [await rig.replica(task, primary="/primary") for task in (1, 2)]
+        rig.service.update([one, two], grant)
+        await rig.answer(one, "")
+        assert rig.service.primary_interval_s == CHECK_S
+        rig.service.update([replace(one, rank=Rank.DRAINING), two], grant)
+        rig.service.update([one, two], grant)
+        await rig.answer(one, "it did not answer")
+        await rig.answer(two, "")
+        assert leases == [(0, False), (1, True), (1, False), (1, True), (1, False), (2, True)]
+
+    run(scenario)
+
+
 def test_a_check_of_a_silent_port_takes_one_timeout_and_the_next_tries_tls():
     class Silent(NetworkProbe):
         async def _fetch(self, port, check, method):

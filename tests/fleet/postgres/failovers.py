@@ -1,27 +1,33 @@
 """A replicated database on three secured machines of namespaces, with writers and faults. bench/postgres_failover.py uses it too.
 
-Each machine has two writers in its network, which no fault stops. One uses the stable address. The other connects straight to the
-machine's instance, so that the address cannot hide a deposed primary.
+Each machine has two writers in its network, which no fault stops. One uses the stable address, as a task does. The other
+connects straight to the machine's instance, so that the address cannot hide a deposed primary.
 """
 
 import ctypes
 import itertools
 import json
 import os
+import subprocess
+import sys
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import psutil
 import psycopg
 
 from loggos.bench.network_faults import CLONE_NEWNET
 from loggos.fleet.postgres.names import INSTANCE_FILE, SUPERUSER
+from loggos.fleet.runner.cgroups import CgroupV1, own_directories
 from tests.docs.procedures.deployment import SERVES, join_commands
 from tests.docs.procedures.machine import Machine
+from tests.fleet.postgres import writer
 from tests.fleet.postgres.commits import Commit, longest_pause_s, violations
 from tests.fleet.postgres.kit import SHOP
 from tests.fleet.postgres.programs import wheels
+from tests.fleet.runner.harness import may_redirect
 from tests.members.network import PrivateNetwork
 from tests.waiting import wait_for
 
@@ -29,7 +35,6 @@ FAULTS = ("kill", "partition", "pause", "pause_patroni")
 PLANNED = ("switchover", "update")
 FLEET_FILE = SHOP.replace("[service.web]", "[service.web]\nevery_node = true") + "replicas = 3\n"
 FLEET_FILE += 'settings = { max_slot_wal_keep_size = "128MB" }'
-INSERT = "INSERT INTO commits VALUES (%s) RETURNING left(pg_walfile_name(pg_current_wal_lsn()), 8)"
 DEADLINE_S = 600  # ends a hang; a first start includes an installation and a base backup
 OVERLAP_COMMITS = 100  # by the successor, during which a deposed primary has the chance to acknowledge one
 
@@ -62,13 +67,17 @@ def suspended(processes):
 class Site:
     """A fault is a context manager that takes a machine's number."""
 
-    def __init__(self, stack, root):
+    def __init__(self, stack, root, redirects=False):
+        self.redirects = redirects
+        self._cgroups = {}  # of each machine's tasks
+        self._peers = {}  # the host to which each machine's stable address has last led
+        stack.callback(lambda: wait_for(lambda: all(each.destroy() for each in self._cgroups.values()), "empty cgroups"))
         self.commits = []
         self._authority = root / "database-ca.pem"
         self._rows = itertools.count()
         self._is_over = threading.Event()
         self._network = PrivateNetwork(stack)
-        self.machines = {number: Machine(stack, self._network, root, number) for number in (1, 2, 3)}
+        self.machines = {number: Machine(stack, self._network, root, number, redirects) for number in (1, 2, 3)}
         self._networks = {}
         self._urls = {}
         self._ports = {}
@@ -91,8 +100,13 @@ class Site:
             stack.callback(os.close, self._networks[number])
         self._wait(lambda: len(self._urls) == len(self._ports) == 3, "the application and an instance on each machine")
         self._wait(lambda: self.query(1, "CREATE TABLE IF NOT EXISTS commits (id int PRIMARY KEY)") is not None, "the table")
-        for arguments in itertools.product(self.machines, (False, True)):
-            threading.Thread(target=self._write, args=arguments, daemon=True).start()
+        for number, network in self._networks.items():
+            command = [sys.executable, "-P", writer.__file__, str(network), self._authority]
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+            process = stack.enter_context(subprocess.Popen(command, pass_fds=[network], **pipes))
+            stack.callback(process.kill)
+            threading.Thread(target=self._write_as_task, args=(number, process), daemon=True).start()
+            threading.Thread(target=self._write, args=(number,), daemon=True).start()
         self.await_health()
 
     def processes(self, number, words=""):
@@ -115,6 +129,10 @@ class Site:
                     elif url := variables.get("DATABASE_URL"):
                         if not self._authority.exists():
                             self._authority.write_text(machine.path(url.partition("sslrootcert=")[2]).read_text())
+                        if self.redirects:
+                            own = own_directories(Path(f"/proc/{process.pid}")).items()
+                            tasks = {name: path.parent for name, path in own if path.name.startswith("task-")}
+                            self._cgroups.setdefault(number, CgroupV1(tasks))
                         self._urls[number] = url
 
     def _wait(self, condition, what):
@@ -144,16 +162,27 @@ class Site:
         instance = json.loads(self.machines[number].path(f"{secrets}/{INSTANCE_FILE}").read_text())
         return {"user": SUPERUSER, "password": instance["passwords"][SUPERUSER]}
 
-    def _write(self, number, is_direct):
+    def _write_as_task(self, number, process):
+        cgroup = str(self._cgroups[number].directories[""]) if self.redirects else ""
+        with suppress(BrokenPipeError, ValueError):  # the site is being stopped
+            while not self._is_over.wait(0.05):
+                row = next(self._rows)
+                sent_s = time.monotonic()
+                process.stdin.write(json.dumps([self._urls[number], cgroup, row]).encode() + b"\n")
+                if answer := process.stdout.readline().decode().split():
+                    timeline, self._peers[number] = answer
+                    self.commits.append(Commit(row, int(timeline, 16), number, False, sent_s, time.monotonic()))
+
+    def _write(self, number):
         while not self._is_over.wait(0.1):
-            with suppress(psycopg.Error), self._connect(number, is_direct) as connection:
+            with suppress(psycopg.Error), self._connect(number, is_direct=True) as connection:
                 while not self._is_over.wait(0.05):
-                    if is_direct and connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]:
+                    if connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]:
                         continue
                     row = next(self._rows)
                     sent_s = time.monotonic()
-                    (timeline,) = connection.execute(INSERT, [row]).fetchone()
-                    self.commits.append(Commit(row, int(timeline, 16), number, is_direct, sent_s, time.monotonic()))
+                    (timeline,) = connection.execute(writer.INSERT, [row]).fetchone()
+                    self.commits.append(Commit(row, int(timeline, 16), number, True, sent_s, time.monotonic()))
 
     def await_commits(self, count, condition=lambda _: True):
         """Wait for further commits that meet a condition, and return the last."""
@@ -174,6 +203,8 @@ class Site:
         """Depose the primary, wait until it has rejoined, and return the pause in writes on the other machines."""
         before = self.await_commits(1, lambda each: each.is_direct)
         is_elsewhere = lambda each: each.machine != before.machine and not each.is_direct
+        if self.redirects:
+            self._wait(lambda: set(self._peers.values()) == {self.machines[before.machine].address}, "direct connections")
         began_s = time.monotonic()
         with getattr(self, fault)(before.machine):
             self.await_commits(OVERLAP_COMMITS, lambda each: is_elsewhere(each) and each.timeline > before.timeline)
@@ -222,4 +253,4 @@ class Site:
 @contextmanager
 def running_site(root):
     with ExitStack() as stack:
-        yield Site(stack, root)
+        yield Site(stack, root, may_redirect())

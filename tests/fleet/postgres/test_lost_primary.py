@@ -11,9 +11,10 @@ from botocore.exceptions import ClientError
 
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from tests.fleet.api.test_rights import add_user, admin_api
-from tests.fleet.postgres.failovers import INSERT, suspended
+from tests.fleet.postgres.failovers import suspended
 from tests.fleet.postgres.kit import SHOP, needs_postgres, query, url_of
 from tests.fleet.postgres.test_recovery import Primary, explained, s3_of, variables_of
+from tests.fleet.postgres.writer import INSERT
 from tests.fleet.running import running_fleet, service
 from tests.waiting import wait_for
 

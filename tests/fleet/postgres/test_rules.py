@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
+from loggos.fleet.agent.addresses import relayed_services
 from loggos.fleet.agent.probes import NetworkProbe, parse_check
 from loggos.fleet.api.admission import renamed_volumes
 from loggos.fleet.api.diagnosis import diagnose
@@ -17,6 +18,7 @@ from loggos.fleet.api.node_checks import unsupported
 from loggos.fleet.api.workload_rows import rows_of
 from loggos.fleet.applications import ChangeSecrets, Deploy, StopApplication
 from loggos.fleet.commands import ConfirmVolumes, RemoveSecret, Scale, SeedDatabase, SetSecret
+from loggos.fleet.config import FleetConfig
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.postgres.configuration import shared_configuration
 from loggos.fleet.postgres.instance import Instance
@@ -69,6 +71,16 @@ def world():
 def test_mistakes_are_located(line, reason):
     with pytest.raises(InputError, match=rf"fleet.toml:\d+: postgres.db.*{reason}"):
         database(line)
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_a_node_asks_for_direct_connections_to_a_used_database_unless_they_are_off(world, is_on):
+    section = FleetConfig(direct_connections=is_on)
+    user = replace(shop()[0], uses=("shop.db", "shop.web"))
+    services = relayed_services(world.machine, [user], {}, section)
+    assert services["shop.db"]["direct"] == is_on
+    assert "direct" not in services["shop.web"]
+    assert not relayed_services(world.machine, [database()], {}, section)["shop.db"]["direct"]
 
 
 def test_defaults_do_not_reach_a_database():

@@ -1,6 +1,7 @@
 """A real runner for tests, with blocking calls, and what this machine lets it do."""
 
 import asyncio
+import gzip
 import itertools
 import os
 import shutil
@@ -13,7 +14,7 @@ from functools import cache
 from pathlib import Path
 
 from loggos.fleet.runner import landlock
-from loggos.fleet.runner.cgroups import claim_cgroup
+from loggos.fleet.runner.cgroups import claim_cgroup, own_directories
 from loggos.fleet.runner.client import RunnerClient, shut_down_runner
 from loggos.fleet.runner.containers import find_runc
 from loggos.fleet.runner.interface import Launch
@@ -33,6 +34,16 @@ def may_use_cgroups():
         return False
     cgroup = claim_cgroup(f"loggos-probe-{os.getpid()}")
     return cgroup is not None and cgroup.remove()
+
+
+@cache
+def may_redirect():
+    """Should direct connections work? This does not try them, so that a defect cannot skip its own tests."""
+    if os.geteuid() != 0 or not may_use_cgroups() or "" not in own_directories(Path("/proc/self")):
+        return False
+    packed = Path("/proc/config.gz")
+    options = gzip.decompress(packed.read_bytes()).split() if packed.exists() else ()
+    return {b"CONFIG_CGROUP_BPF=y", b"CONFIG_INET_DIAG_DESTROY=y"} <= set(options)
 
 
 @cache

@@ -23,6 +23,7 @@ from loggos.fleet.workloads import WorkloadSpec
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.config import FleetConfig
     from loggos.fleet.tables import FleetTables
 
 REPEAT_S: Final = 2.0  # for a call that failed, and for a runner that has restarted
@@ -37,6 +38,19 @@ def targets_of(tables: FleetTables, service: str) -> Iterator[Target]:
             check = checks_of(tables, task).primary
             primary = (tables.spec_of(task).primary, check.host, check.scheme) if check else ("", "", "")
             yield Target(task.id, node.offer.host, {"": task.port, **dict(task.ports)}, _rank(tables, task), *primary)
+
+
+def relayed_services(tables: FleetTables, specs: list[WorkloadSpec], former: Ports, section: FleetConfig) -> dict[str, Message]:
+    """Return the services that a node's runner must serve for tasks with these specifications."""
+    services: dict[str, Message] = {}
+    for name in {used for spec in specs for used in _reached(spec)}:
+        named = tables.spec_of(row).ports if (row := tables.workloads.get(name)) else ()
+        # A launch that was prepared before a restart of the runner has the former ports.
+        ports = dict.fromkeys(("", *named), 0) | former.get(name, {})
+        services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(tables, name)))}
+        if row and managed_of(tables.spec_of(row)).takes_direct_connections:  # its own probe is not worth the checks
+            services[name]["direct"] = section.direct_connections and any(name in spec.uses for spec in specs)
+    return services
 
 
 def _reached(spec: WorkloadSpec) -> tuple[str, ...]:
@@ -99,13 +113,8 @@ class Addresses:
 
     def _services(self) -> dict[str, Message]:
         machine = self._agent.machine
-        services = {}
-        for name in {used for task in machine.tasks_on(self._agent.config.id) for used in _reached(machine.spec_of(task))}:
-            named = machine.spec_of(row).ports if (row := machine.workloads.get(name)) else ()
-            # A launch that was prepared before a restart of the runner has the former ports.
-            ports = dict.fromkeys(("", *named), 0) | self._ports.get(name, {})
-            services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(machine, name)))}
-        return services
+        specs = [machine.spec_of(task) for task in machine.tasks_on(self._agent.config.id)]
+        return relayed_services(machine, specs, self._ports, self._agent.section)
 
 
 async def expand_variables(task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:

@@ -27,6 +27,7 @@ class _Postgres(Managed):
     flush_route = "db.flush"
     is_drilled = True
     has_environment = True
+    takes_direct_connections = True
     checks_own_address = True
     has_superuser = True
     rotates = True

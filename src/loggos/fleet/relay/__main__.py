@@ -7,6 +7,7 @@ import logging
 import os
 import socket
 from collections import Counter, deque
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -15,7 +16,7 @@ from loggos.fleet.relay.connection import reset_on_close
 from loggos.fleet.relay.service import Service
 from loggos.fleet.relay.targets import Target
 from loggos.fleet.runner import kernel
-from loggos.fleet.runner.protocol import Message, take_messages
+from loggos.fleet.runner.protocol import Message, encode, take_messages
 from loggos.host.descriptors import raise_descriptor_limit
 from loggos.host.loop import run
 from loggos.lib.hangs import heartbeat_descriptor, send_heartbeats
@@ -35,12 +36,15 @@ class Relay:
         self._connections: Counter[str] = Counter()
         self._loop = asyncio.get_running_loop()
         self._connections_max = min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)
+        self._leases: dict[str, Message] = {}  # the latest of each service, until it is sent
+        self._has_leases = asyncio.Event()
 
     async def follow(self, runner: socket.socket) -> None:
         """Apply the runner's messages until it exits."""
         is_readable = asyncio.Event()
         runner.setblocking(False)
         self._loop.add_reader(runner.fileno(), is_readable.set)
+        self._tasks.create_task(self._send_leases(runner.dup()))
         received = bytearray()
         listeners: deque[int] = deque()
         while await is_readable.wait():
@@ -59,7 +63,8 @@ class Relay:
     def _apply(self, message: Message, listeners: dict[str, socket.socket]) -> None:
         name = message["service"]
         service = self._services.pop(name, None) or Service(name, self._tasks)
-        service.update(msgspec.convert(message["targets"], list[Target]))
+        grant = partial(self._grant, name) if message.get("direct") else None
+        service.update(msgspec.convert(message["targets"], list[Target]), grant)
         for listener in self._listeners.pop(name, ()):  # the runner keeps them open, with their backlog
             self._loop.remove_reader(listener.fileno())
             listener.close()
@@ -69,6 +74,17 @@ class Relay:
         for port, listener in listeners.items():
             listener.setblocking(False)
             self._listen(listener, service, port)
+
+    def _grant(self, service: str, task: int, lease_s: float) -> None:
+        self._leases[service] = {"service": service, "task": task, "until_ms": kernel.now_ms() + int(lease_s * 1000)}
+        self._has_leases.set()
+
+    async def _send_leases(self, runner: socket.socket) -> None:
+        while await self._has_leases.wait():
+            lines = b"".join(map(encode, self._leases.values()))
+            self._leases.clear()
+            self._has_leases.clear()
+            await self._loop.sock_sendall(runner, lines)
 
     def _listen(self, listener: socket.socket, service: Service, port: str) -> None:
         if listener.fileno() >= 0:

@@ -9,8 +9,9 @@ import struct
 from contextlib import suppress
 from typing import Final
 
+from loggos.fleet.runner.settings import KEEPALIVE
+
 READ_BYTES: Final = 64 << 10  # also the most that one direction holds while its receiver is slow
-_KEEPALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}  # notices a dead machine within a minute
 
 
 def reset_on_close(end: socket.socket) -> None:
@@ -31,8 +32,8 @@ class Connection:
             for end in client, replica:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             replica.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for name in _KEEPALIVE.keys() & vars(socket).keys():
-                replica.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), _KEEPALIVE[name])
+            for name in KEEPALIVE.keys() & vars(socket).keys():
+                replica.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), KEEPALIVE[name])
         self._resume(client.fileno(), replica.fileno())
         self._resume(replica.fileno(), client.fileno())
 

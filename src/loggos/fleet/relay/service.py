@@ -29,6 +29,9 @@ CHECK_S: Final = 1.0
 CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved; each check may cost a TLS handshake
 URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
+LEASE_MARGIN_S: Final = 1.0  # for the check that renews a lease
+
+Grant = Callable[[int, float], None]  # gets the primary's task or 0, and for how many seconds tasks may connect straight to it
 
 
 @dataclass(slots=True, eq=False)
@@ -63,9 +66,11 @@ class Service:
         self._replicas: dict[tuple[int, str], _Replica] = {}
         self._primary: _Replica | None = None
         self._changed = asyncio.Event()
+        self._grant: Grant | None = None
 
-    def update(self, targets: Sequence[Target]) -> None:
-        """Replace the replicas, and close the connections to those that have ended."""
+    def update(self, targets: Sequence[Target], grant: Grant | None = None) -> None:
+        """Replace the replicas, and close the connections to those that have ended. `grant` receives the leases."""
+        self._grant = grant
         former = self._replicas
         self._replicas = {}
         for target in targets:
@@ -80,6 +85,7 @@ class Service:
             if replica.checking is not None:
                 replica.checking.cancel()
         self._choose_primary()
+        self._renew_lease()
         _pulse(self._changed)
 
     async def serve(self, client: socket.socket, port: str) -> None:
@@ -135,7 +141,8 @@ class Service:
     def primary_interval_s(self) -> float:
         """The time between two checks of the primary. Each connection also has it checked before it is relayed."""
         primary = self._primary
-        is_calm = primary and not primary.failures and not (primary.connections and len(self._replicas) > 1)
+        may_have_connections = primary and (primary.connections or self._grant)
+        is_calm = primary and not primary.failures and not (may_have_connections and len(self._replicas) > 1)
         return CALM_CHECK_S if is_calm else CHECK_S
 
     def _check_all(self) -> None:
@@ -163,6 +170,7 @@ class Service:
             elif is_refusal(problem) or replica.failures >= UNANSWERED_MAX:
                 replica.passing_since_s = None
             self._choose_primary()
+            self._renew_lease()
             _pulse(replica.has_verdict)
             replica.wants_check.clear()
             await asyncio.sleep(URGENT_CHECK_S)
@@ -171,6 +179,16 @@ class Service:
 
     def _due_s(self, replica: _Replica) -> float:
         return replica.checked_s + (self.primary_interval_s if replica is self._primary else self.standby_interval_s)
+
+    def _renew_lease(self) -> None:
+        if self._grant is None:
+            return
+        if (primary := self._primary) is None:
+            self._grant(0, 0)
+        elif primary.failures or primary.target.rank >= Rank.DRAINING:  # it keeps its connections, but others may have to wait
+            self._grant(primary.target.task, 0)
+        else:
+            self._grant(primary.target.task, self._due_s(primary) + LEASE_MARGIN_S - monotonic())
 
     def _choose_primary(self) -> None:
         passing = (each for each in self._replicas.values() if each.passing_since_s is not None)

@@ -16,7 +16,7 @@ import signal
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -54,7 +54,7 @@ def _quota_us(launch: Launch) -> int:
 
 
 class Cgroup(ABC):
-    """One cgroup, as its directory for each controller. Methods raise OSError unless they say otherwise."""
+    """One cgroup, as its directory for each controller and "" for version 2. Methods raise OSError unless they say otherwise."""
 
     mode: str
     _ANONYMOUS: str
@@ -170,7 +170,7 @@ class CgroupV2(Cgroup):
     @classmethod
     def at(cls, path: Path) -> Self:
         """Return the cgroup with this directory."""
-        return cls(dict.fromkeys(_CONTROLLERS, path))
+        return cls(dict.fromkeys((*_CONTROLLERS, ""), path))
 
     @property
     def path(self) -> Path:
@@ -210,7 +210,7 @@ class CgroupV2(Cgroup):
 
 
 class CgroupV1(Cgroup):
-    """A cgroup in each of the hierarchies memory, cpu, cpuacct and pids."""
+    """A cgroup in each of the hierarchies memory, cpu, cpuacct and pids. Root also gets one of version 2, for direct/."""
 
     mode = "cgroup v1"
     _ANONYMOUS = "rss"
@@ -273,6 +273,20 @@ def own_directories(proc: Path) -> dict[str, Path]:
     }
 
 
+@contextmanager
+def sockets_of(cgroup: Path) -> Iterator[None]:
+    """Move this process beneath a cgroup of version 2 for a while. The sockets that it creates meanwhile stay there."""
+    own = CgroupV2.at(own_directories(Path("/proc/self"))[""])
+    visited = CgroupV2.at(cgroup / "sockets")
+    visited.create()
+    try:
+        visited.enter()
+        yield
+    finally:
+        own.enter()
+        visited.remove()
+
+
 def offered_mode(proc: Path) -> str:
     """Return the version of cgroups that is mounted with all the controllers that a runner needs, or "" if none is."""
     with suppress(OSError):
@@ -306,7 +320,12 @@ def claim_cgroup(name: str, proc: Path = Path("/proc/self")) -> Cgroup | None:
     try:
         own = own_directories(proc)
         if all(controller in own for controller in (*_CONTROLLERS, "cpuacct")):
-            tasks = CgroupV1({controller: own[controller] / name for controller in (*_CONTROLLERS, "cpuacct")})
+            directories = {controller: own[controller] / name for controller in (*_CONTROLLERS, "cpuacct")}
+            if "" in own and os.geteuid() == 0:
+                with suppress(OSError):  # the limits work without it
+                    (own[""] / name).mkdir(exist_ok=True)
+                    directories[""] = own[""] / name
+            tasks = CgroupV1(directories)
             tasks.create()
         elif "" in own:
             tasks = _claim_v2(CgroupV2.at(own[""]), name)

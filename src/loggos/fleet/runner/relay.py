@@ -1,13 +1,15 @@
 """Keeps a node's relay (fleet/relay) running while any service's address is needed.
 
 The runner owns the listeners. So a port stays the same for as long as any task knows it, and connections wait in its backlog
-while the relay restarts. Each message to the relay is a line with a `service`, its `targets`, which the runner does not read, and
-the names of its `ports`, whose listeners are attached.
+while the relay restarts. Each message to the relay is a line with a `service`, its `targets`, and the names of its `ports`,
+whose listeners are attached. If the service is `direct`, the relay sends leases back: the `service`, the primary's `task` or 0,
+and `until_ms`.
 """
 
 from __future__ import annotations
 
 import os
+import selectors
 import signal
 import socket
 import sys
@@ -17,21 +19,26 @@ from typing import Final, NoReturn
 
 from loggos.fleet.runner import kernel, privileges
 from loggos.fleet.runner.accounts import Account, Accounts
+from loggos.fleet.runner.cgroups import Cgroup
+from loggos.fleet.runner.direct.routes import Routes
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.ports import PortPool
-from loggos.fleet.runner.protocol import Message, encode
+from loggos.fleet.runner.protocol import Message, encode, take_messages
 from loggos.fleet.runner.settings import LOOPBACK, RELAY_ACCOUNT
 from loggos.lib.hangs import CHECKS, HeartbeatPipe
 
 BACKLOG: Final = 1_024
 RESTART_MS: Final = 1_000  # the least time between two starts
 SEND_AGAIN_MS: Final = 50
+LEASE_BYTES_MAX: Final = 4_096  # of one line from the relay
 
 
 class RelayProcess:
     """The relay of one runner. `advance` must be called by `due_ms`, unless that is 0."""
 
-    def __init__(self, ports: PortPool, accounts: Accounts | None, hang_ms: int) -> None:
+    def __init__(
+        self, ports: PortPool, accounts: Accounts | None, hang_ms: int, tasks: Cgroup | None, selector: selectors.BaseSelector
+    ) -> None:
         self.pid = 0  # until it has been waited for
         self.due_ms = 0
         self._ports = ports
@@ -42,6 +49,9 @@ class RelayProcess:
         self._unsent: set[str] = set()  # the services whose state the relay lacks
         self._rest = b""  # of a message that did not fit into the socket
         self._start_at_ms = 0
+        self._selector = selector
+        self._received = bytearray()
+        self._routes = Routes(tasks.directories.get("") if tasks and os.geteuid() == 0 else None, _warn)
 
     def update(self, services: Mapping[str, Message]) -> dict[str, dict[str, int]]:
         """Serve exactly these services, and return their ports. Each has `targets`, and the `ports` that it prefers, or 0s."""
@@ -60,12 +70,20 @@ class RelayProcess:
                 self._unsent.add(name)
             for port in missing:
                 listeners[port] = self._listen(int(service["ports"][port]))
-        return {name: {port: each.getsockname()[1] for port, each in own.items()} for name, own in self._listeners.items()}
+        ports = {name: {port: each.getsockname()[1] for port, each in own.items()} for name, own in self._listeners.items()}
+        were_direct = self._routes.services
+        self._routes.allow({name: (ports[name][""], each["targets"]) for name, each in services.items() if each.get("direct")})
+        self._unsent |= were_direct ^ self._routes.services
+        return ports
 
     def advance(self) -> None:
         """Start, update, check or end the relay, if that is due."""
-        if not 0 < self.due_ms <= now_ms():
-            return
+        if 0 < self.due_ms <= now_ms():
+            self._routes.advance()
+            self._supervise()
+            self.due_ms = min(filter(None, (self.due_ms, self._routes.due_ms)), default=0)
+
+    def _supervise(self) -> None:
         if self._listeners and not self.pid and self._start_at_ms <= now_ms():
             self._start_at_ms = now_ms() + RESTART_MS
             try:
@@ -85,8 +103,34 @@ class RelayProcess:
             _warn("the relay has died or hung, and is started again")
         self.pid = 0
         self.due_ms = now_ms()
+        self._stop_receiving()
         self._control.close()
         self._heartbeats.close()
+
+    def _receive(self) -> None:
+        if not self.pid:  # it was waited for in this turn of the loop
+            return
+        try:
+            data = self._control.recv(LEASE_BYTES_MAX)
+            self._received += data
+            for lease in take_messages(self._received):
+                self._routes.lease(lease["service"], int(lease["task"]), int(lease["until_ms"]))
+        except ConnectionResetError:  # it has died with unread messages
+            data = b""
+        except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
+            _warn(f"cannot read the relay's leases: {error}")
+            data = b""
+        if not data or len(self._received) > LEASE_BYTES_MAX:
+            os.kill(self.pid, signal.SIGKILL)
+            self._stop_receiving()
+        if self._routes.due_ms:
+            self.due_ms = min(self.due_ms, self._routes.due_ms)
+
+    def _stop_receiving(self) -> None:
+        with suppress(KeyError):
+            self._selector.unregister(self._control)
+        self._received.clear()
+        self._routes.withdraw_all()  # nothing checks their primaries
 
     def _listen(self, preferred: int) -> socket.socket:
         try:
@@ -108,7 +152,8 @@ class RelayProcess:
                     continue
                 name = next(iter(self._unsent))
                 listeners = self._listeners.get(name, {})
-                line = encode({"service": name, "ports": list(listeners), "targets": self._targets.get(name, ())})
+                state = {"service": name, "ports": list(listeners), "targets": self._targets.get(name, ())}
+                line = encode({**state, "direct": name in self._routes.services})
                 sent = socket.send_fds(self._control, [line], [each.fileno() for each in listeners.values()]) if listeners else 0
                 self._rest = line[sent:]
                 self._unsent.remove(name)
@@ -130,6 +175,7 @@ class RelayProcess:
             if self.pid == 0:
                 self._exec(theirs, account)
         self._heartbeats.watch(self.pid)
+        self._selector.register(self._control, selectors.EVENT_READ, self._receive)
         self._unsent = set(self._listeners)
         self._rest = b""
 

@@ -95,7 +95,7 @@ class Supervisor:
         self._logs = LogStore(layout)
         self.log_calls = LogCalls(self._logs, lambda number, message: self._send(self._live[number], message))
         self.volumes = Volumes(layout)
-        self.relay = RelayProcess(self._ports, self._accounts, settings.hang_ms)
+        self.relay = RelayProcess(self._ports, self._accounts, settings.hang_ms, cgroup, selector)
         self._tasks: dict[int, _Task] = {}
         self._live: dict[int, _Task] = {}  # those that have not ended
         self._forgotten: deque[Usage] = deque(maxlen=FORGOTTEN_MAX)

@@ -1,0 +1,133 @@
+"""The BPF program that changes the address in a task's connect(2), and tags the socket so that it can be reset later."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from loggos.fleet.runner.cgroups import sockets_of
+from loggos.fleet.runner.direct import bpf
+from loggos.fleet.runner.direct.bpf import R0, R1, R2, R3, R4, R5, R6, R7, STACK, Instruction
+from loggos.fleet.runner.direct.sock_diag import reset_tagged
+from loggos.fleet.runner.kernel import now_ms
+from loggos.fleet.runner.settings import KEEPALIVE, LOOPBACK
+
+ROUTES_MAX: Final = 4_096
+PROBE_S: Final = 0.5  # a connection on loopback takes this long only if a firewall drops it
+_SO_NETNS_COOKIE: Final = 71
+_CONNECT4, _CONNECT6 = 10, 11  # hooks
+_LOOKUP, _SETSOCKOPT, _SK_STORAGE_GET, _NETNS_COOKIE, _BOOT_NS = 1, 49, 107, 122, 125  # helper functions
+_USER_IP4, _USER_IP6, _USER_PORT, _PROTOCOL, _SOCKET = 4, 8, 24, 36, 64  # offsets in bpf_sock_addr
+_SOURCE_IP4: Final = 24  # in bpf_sock
+_LEASE: Final = struct.Struct("Q8s4sII")
+_UNTIL_NS, _NETWORK, _HOST, _PORT, _TAG = 0, 8, 16, 20, 24  # offsets in a lease
+_CALL, _FOUND = R6, R7  # point to the bpf_sock_addr and to the lease
+
+
+class Route(NamedTuple):
+    """Leads from a stable port to an IPv4 address. No other route has its `tag`."""
+
+    stable_port: int
+    host: str
+    port: int
+    tag: int
+
+    @property
+    def key(self) -> bytes:
+        """The stable port as the program reads it."""
+        return struct.pack("!H2x", self.stable_port)
+
+
+def _require(base: int, offset: int, value: int) -> list[Instruction]:
+    return [bpf.load(R2, base, offset), bpf.assign(R3, value), bpf.end_if(R2, "!=", R3)]
+
+
+def _by_reference(register: int) -> list[Instruction]:
+    return [bpf.store(STACK, -4, register), bpf.copy(register, STACK), bpf.add(register, -4)]
+
+
+def _set_option(level: int, option: int, value: int) -> list[Instruction]:
+    arguments = [bpf.copy(R1, _CALL), bpf.assign(R2, level), bpf.assign(R3, option), bpf.assign(R4, value), *_by_reference(R4)]
+    return [*arguments, bpf.assign(R5, 4), bpf.call(_SETSOCKOPT)]
+
+
+def _program(leases: int, tags: int, address_at: int, loopback: bytes) -> list[Instruction]:
+    """Return the program for one address family. Wherever it ends early, the call continues unchanged."""
+    code = [bpf.copy(_CALL, R1), *_require(_CALL, _PROTOCOL, socket.IPPROTO_TCP)]
+    for index, (word,) in enumerate(struct.iter_unpack("I", loopback)):
+        code += _require(_CALL, address_at + 4 * index, word)
+    # A socket that is bound to a loopback address could not reach another machine.
+    code += [bpf.load(R1, _CALL, _SOCKET, 8), *_require(R1, _SOURCE_IP4, 0)]
+    # Find the port's lease. It must be unexpired, and for the socket's network namespace.
+    code += [*bpf.assign_map(R1, leases), bpf.load(R2, _CALL, _USER_PORT), *_by_reference(R2), bpf.call(_LOOKUP)]
+    code += [bpf.end_if_value(R0, "==", 0), bpf.copy(_FOUND, R0)]
+    code += [bpf.call(_BOOT_NS), bpf.load(R1, _FOUND, _UNTIL_NS, 8), bpf.end_if(R0, ">=", R1)]
+    code += [bpf.copy(R1, _CALL), bpf.call(_NETNS_COOKIE), bpf.load(R1, _FOUND, _NETWORK, 8), bpf.end_if(R0, "!=", R1)]
+    # Create the socket's tag. Only a socket that has one is redirected.
+    code += [*bpf.assign_map(R1, tags), bpf.load(R2, _CALL, _SOCKET, 8), bpf.assign(R3, 0), bpf.assign(R4, 1)]
+    code += [bpf.call(_SK_STORAGE_GET), bpf.end_if_value(R0, "==", 0), bpf.load(R1, _FOUND, _TAG), bpf.store(R0, 0, R1)]
+    # Replace the address.
+    code += [bpf.load(R1, _FOUND, _HOST), bpf.store(_CALL, address_at + len(loopback) - 4, R1)]
+    code += [bpf.load(R1, _FOUND, _PORT), bpf.store(_CALL, _USER_PORT, R1)]
+    for name, value in KEEPALIVE.items():
+        code += _set_option(socket.IPPROTO_TCP, getattr(socket, name), value)
+    return code + _set_option(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
+
+class Redirector:
+    """Redirects the sockets that are created in or beneath a cgroup of version 2, until `close` or the end of this process.
+
+    Methods raise OSError. The constructor does so unless it has redirected and reset a connection of its own.
+    """
+
+    def __init__(self, cgroup: Path) -> None:
+        with ExitStack() as stack:
+
+            def owned(descriptor: int) -> int:
+                stack.callback(os.close, descriptor)
+                return descriptor
+
+            self._leases = owned(bpf.create_table(_LEASE.size, ROUTES_MAX))
+            self._tags = owned(bpf.create_socket_storage())
+            directory = owned(os.open(cgroup, os.O_RDONLY))
+            mapped = socket.inet_pton(socket.AF_INET6, f"::ffff:{LOOPBACK}")  # as Java connects
+            for hook, address_at, loopback in (_CONNECT4, _USER_IP4, mapped[-4:]), (_CONNECT6, _USER_IP6, mapped):
+                owned(bpf.attach(_program(self._leases, self._tags, address_at, loopback), directory, hook))
+            with sockets_of(cgroup):
+                client = socket.socket()
+            with client:
+                self._network = client.getsockopt(socket.SOL_SOCKET, _SO_NETNS_COOKIE, 8)
+                self._probe(client)
+            self.close = stack.pop_all().close
+
+    def lease(self, route: Route, until_ms: int) -> None:
+        """Send further connections along a route until a time of `now_ms`."""
+        address = (socket.inet_aton(route.host), socket.htons(route.port))
+        bpf.put(self._leases, route.key, _LEASE.pack(until_ms * 1_000_000, self._network, *address, route.tag))
+
+    def withdraw(self, route: Route) -> None:
+        """End a route's lease. Its connections stay."""
+        with suppress(FileNotFoundError):
+            bpf.delete(self._leases, route.key)
+
+    def reset(self, route: Route) -> None:
+        """Reset the connections that have taken a route."""
+        reset_tagged(self._tags, route.tag, route.port)
+
+    def _probe(self, client: socket.socket) -> None:
+        with socket.create_server((LOOPBACK, 0)) as stable, socket.create_server((LOOPBACK, 0)) as primary:
+            route = Route(stable.getsockname()[1], LOOPBACK, primary.getsockname()[1], tag=0)
+            self.lease(route, now_ms() + 60_000)
+            client.settimeout(PROBE_S)
+            client.connect(stable.getsockname())
+            if client.getpeername() != primary.getsockname():
+                raise OSError("the kernel has not redirected a test connection")
+            self.withdraw(route)
+            self.reset(route)
+            if client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != errno.ECONNABORTED:
+                raise OSError("the kernel has not reset a test connection")
