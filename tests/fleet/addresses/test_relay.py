@@ -1,6 +1,7 @@
 """The relay's choice of replicas, and its copying."""
 
 import asyncio
+import json
 import random
 import socket
 from contextlib import AsyncExitStack
@@ -8,7 +9,8 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.agent.probes import NetworkProbe, parse_check
+from loggos.fleet.agent.probes import UNSTEADY, Check, NetworkProbe, parse_check
+from loggos.fleet.postgres.service import POSTGRES
 from loggos.fleet.relay.service import CALM_CHECK_S, CHECK_S, UNANSWERED_MAX, URGENT_CHECK_S, Service
 from loggos.fleet.relay.targets import Rank, Target
 from loggos.host.loop import new_loop
@@ -175,6 +177,29 @@ def test_only_a_primary_that_passes_and_is_not_stopping_has_a_lease():
         assert leases == [(0, False), (1, True), (1, False), (1, True), (1, False), (2, True)]
 
     run(scenario)
+
+
+def test_an_unsteady_primary_gets_connections_but_no_lease():
+    async def scenario(rig):
+        leases = []
+        one = await rig.replica(1, primary="/primary")
+        rig.service.update([one], lambda *lease: leases.append(lease))
+        await rig.answer(one, UNSTEADY)
+        assert leases[-1] == (1, 0)
+        assert rig.service.primary_interval_s == CHECK_S
+        await rig.connect(one)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("news", [{}, {"state": "starting"}, {"scheduled_restart": {}}, {"pending_restart": 1}, {"pause": 1}])
+def test_postgres_is_steady_only_while_it_runs_and_no_stop_is_near(news):
+    class Patroni(NetworkProbe):
+        async def _fetch(self, port, check, method):
+            return b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps({"state": "running", "role": "primary"} | news).encode()
+
+    check = Check("/primary", port="api", steady_pattern=POSTGRES.steady_pattern)
+    assert asyncio.run(Patroni("127.0.0.1").problem(1, check)) == (UNSTEADY if news else "")
 
 
 def test_a_check_of_a_silent_port_takes_one_timeout_and_the_next_tries_tls():

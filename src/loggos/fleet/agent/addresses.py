@@ -37,7 +37,8 @@ def targets_of(tables: FleetTables, service: str) -> Iterator[Target]:
         if task.port and not task.is_orphaned and (node := tables.nodes.get(task.node)):
             check = checks_of(tables, task).primary
             primary = (tables.spec_of(task).primary, check.host, check.scheme) if check else ("", "", "")
-            yield Target(task.id, node.offer.host, {"": task.port, **dict(task.ports)}, _rank(tables, task), *primary)
+            steady = managed_of(tables.spec_of(task)).steady_pattern
+            yield Target(task.id, node.offer.host, {"": task.port, **dict(task.ports)}, _rank(tables, task), *primary, steady)
 
 
 def relayed_services(tables: FleetTables, specs: list[WorkloadSpec], former: Ports, section: FleetConfig) -> dict[str, Message]:
@@ -48,7 +49,7 @@ def relayed_services(tables: FleetTables, specs: list[WorkloadSpec], former: Por
         # A launch that was prepared before a restart of the runner has the former ports.
         ports = dict.fromkeys(("", *named), 0) | former.get(name, {})
         services[name] = {"ports": ports, "targets": msgspec.to_builtins(list(targets_of(tables, name)))}
-        if row and managed_of(tables.spec_of(row)).takes_direct_connections:  # its own probe is not worth the checks
+        if row and managed_of(tables.spec_of(row)).steady_pattern:  # its own probe is not worth the checks
             services[name]["direct"] = section.direct_connections and any(name in spec.uses for spec in specs)
     return services
 

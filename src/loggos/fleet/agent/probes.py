@@ -27,6 +27,7 @@ PROBE_TIMEOUT_S: Final = 2.0
 PATIENT_TIMEOUT_S: Final = 5.0  # for ordinary pages, and for checks whose failure ends the task
 REDIRECTS_MAX: Final = 3
 WILDCARD_LABEL: Final = "www"
+UNSTEADY: Final = "it passes, but may not accept connections for long"
 _RESPONSE_BYTES_MAX: Final = 64 << 10  # read before closing, so that the task does not log a reset for each probe
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3})")
 _MISUNDERSTOOD: Final = re.compile(r"^cannot reach | did not answer |no HTTP response$|returned 400$")
@@ -50,6 +51,7 @@ class Check:
     port: str = ""  # the name of the task's port, or "" for $PORT
     is_tls: bool = False
     text: str = ""  # that the response's body must contain
+    steady_pattern: str = ""  # the problem is UNSTEADY if the body passes, but does not match this
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +164,8 @@ class NetworkProbe:
                 return f"{method} {check.target} returned {status}"
             if check.text.encode() not in body:
                 return f"the response to {method} {check.target} lacks {check.text}"
+            if not re.match(check.steady_pattern.encode(), body):
+                return UNSTEADY
             if status // 100 != 3 or (following := _redirected(check, head, first.target)) is None:
                 break
             check = following

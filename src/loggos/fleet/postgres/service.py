@@ -27,7 +27,7 @@ class _Postgres(Managed):
     flush_route = "db.flush"
     is_drilled = True
     has_environment = True
-    takes_direct_connections = True
+    steady_pattern = '^(?!.*"(?:scheduled_restart|pending_restart|pause)":).*"state": "running"'  # see leases.py
     checks_own_address = True
     has_superuser = True
     rotates = True

@@ -26,6 +26,7 @@ from loggos.fleet.postgres.bootstrap import checked, first_backup, write_label
 from loggos.fleet.postgres.configuration import LOOP_S, tunable_settings
 from loggos.fleet.postgres.generations import Generation, SyncRecord
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.leases import end_leases
 from loggos.fleet.postgres.modules import modules_of
 from loggos.fleet.postgres.names import DATABASE, VERSION_ZNODE, member_name
 from loggos.fleet.postgres.programs import DatabaseError
@@ -137,6 +138,7 @@ class Upgrader:
         else:
             while record.worker != self._own and self._load().phase == STOPPING:
                 self._await_worker()
+            end_leases(self._instance.server)
             self.wants_stop = True  # also after a failure, because a start ends Patroni's pause
 
     def _await_worker(self) -> None:
@@ -171,6 +173,7 @@ class Upgrader:
         later = replace(instance, version=record.target)
         pg_upgrade.rehearse(instance.bin, later.bin, instance.server.libpq("postgres"), self._later, tunable_settings(instance))
         instance.server.sql("CHECKPOINT", CHECKPOINT_S)  # which shortens the shutdown
+        end_leases(instance.server)
         try:
             self._advance(REHEARSING, phase=STOPPING, paused_ms=_now_ms(), step="stopping the instances")
             instance.server.api("/config", {"pause": True}, method="PATCH")

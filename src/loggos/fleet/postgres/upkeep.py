@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from loggos.fleet.postgres.configuration import shared_configuration
 from loggos.fleet.postgres.instance import Instance
+from loggos.fleet.postgres.leases import end_leases
 from loggos.fleet.postgres.modules import Extensions
 from loggos.fleet.postgres.names import member_name
 from loggos.fleet.postgres.postmaster import awaited_position, hasten_shutdown, kill_orphans, position_of
@@ -36,6 +37,7 @@ class Upkeep:
         self._failed_starts = 0
         self._extensions = extensions
         self._has_restarted = False
+        self._may_have_leases = False
         self._position = 0
         self._limits_position = 0
         self._stalled_checks = 0
@@ -78,6 +80,7 @@ class Upkeep:
         self._follow_replay(position, is_waiting=not is_primary and not is_streaming)
         if is_streaming and not self._saved_strictness():  # a database that has a standby must not commit without one
             self._server.api("/config", {"synchronous_mode_strict": True}, method="PATCH")
+        self._may_have_leases |= is_primary and not status.get("pending_restart")
         if status.get("pending_restart") and not self._has_restarted:
             self._restart_for_lower_limits(is_primary)
         self._extensions.check(is_primary=is_primary)
@@ -114,6 +117,8 @@ class Upkeep:
         """Every instance starts as a standby, and so with at least the former primary's max_connections and the like."""
         is_own_change = self._server.api("/config")["postgresql"] == shared_configuration(self._instance, {})["postgresql"]
         if is_own_change and (is_primary or self._has_replayed_limits()):
+            if self._may_have_leases:
+                end_leases(self._server)
             self._server.api("/restart", {"restart_pending": True}, timeout_s=60)
             self._has_restarted = True
 
@@ -126,9 +131,10 @@ class Upkeep:
         return 0 < self._limits_position <= self._position
 
     def hand_over(self) -> None:
-        """Ask Patroni for a switchover, if this is the primary and a standby can take over."""
+        """If this is the primary, end its leases, and ask Patroni for a switchover if a standby can take over."""
         if not self._server.is_primary():
             return
+        end_leases(self._server)
         try:
             for _ in range(HANDOVER_S):
                 members = self._server.api("/cluster")["members"]

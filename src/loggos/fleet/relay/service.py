@@ -11,14 +11,14 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from time import monotonic
 from typing import Final
 
-from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, Check, NetworkProbe, Probe, is_refusal, parse_check
+from loggos.fleet.agent.probes import PATIENT_TIMEOUT_S, UNSTEADY, Check, NetworkProbe, Probe, is_refusal, parse_check
 from loggos.fleet.relay.connection import Connection, reset_on_close
-from loggos.fleet.relay.targets import Rank, Target
+from loggos.fleet.relay.targets import LEASE_S, Rank, Target
 
 logger = logging.getLogger("loggos.relay")
 
@@ -29,7 +29,6 @@ CHECK_S: Final = 1.0
 CALM_CHECK_S: Final = 5.0  # while the primary passes and no connection could be moved; each check may cost a TLS handshake
 URGENT_CHECK_S: Final = 0.2  # between checks and attempts while connections wait, or the primary is silent
 UNANSWERED_MAX: Final = 3  # checks in a row; one alone may be a busy machine
-LEASE_MARGIN_S: Final = 1.0  # for the check that renews a lease
 
 Grant = Callable[[int, float], None]  # gets the primary's task or 0, and for how many seconds tasks may connect straight to it
 
@@ -45,6 +44,7 @@ class _Replica:
     checking: asyncio.Task[None] | None = None
     checked_s: float = -inf
     asked_s: float = -inf
+    leased_until_s: float = -inf
     wants_check: asyncio.Event = field(default_factory=asyncio.Event)
     has_verdict: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -79,6 +79,7 @@ class Service:
             replica.target = target
             check = parse_check(target.primary, target.check_host, target.check_scheme, PATIENT_TIMEOUT_S)
             if replica.checking is None and check is not None:
+                check = replace(check, steady_pattern=target.steady_pattern)
                 replica.checking = self._tasks.create_task(self._keep_checking(replica, check))
         for replica in former.values():
             replica.disconnect()
@@ -141,8 +142,7 @@ class Service:
     def primary_interval_s(self) -> float:
         """The time between two checks of the primary. Each connection also has it checked before it is relayed."""
         primary = self._primary
-        may_have_connections = primary and (primary.connections or self._grant)
-        is_calm = primary and not primary.failures and not (may_have_connections and len(self._replicas) > 1)
+        is_calm = primary and not primary.failures and not self._grant and not (primary.connections and len(self._replicas) > 1)
         return CALM_CHECK_S if is_calm else CHECK_S
 
     def _check_all(self) -> None:
@@ -160,7 +160,10 @@ class Service:
     async def _keep_checking(self, replica: _Replica, check: Check) -> None:
         probe = self._make_probe(replica.target.host)
         while True:
-            problem = await probe.problem(replica.target.ports[check.port], check)
+            began_s = monotonic()
+            verdict = await probe.problem(replica.target.ports[check.port], check)
+            replica.leased_until_s = -inf if verdict else began_s + LEASE_S
+            problem = "" if verdict == UNSTEADY else verdict
             replica.failures = replica.failures + 1 if problem else 0
             replica.checked_s = monotonic()
             if problem and replica is self._primary:
@@ -185,10 +188,10 @@ class Service:
             return
         if (primary := self._primary) is None:
             self._grant(0, 0)
-        elif primary.failures or primary.target.rank >= Rank.DRAINING:  # it keeps its connections, but others may have to wait
+        elif primary.target.rank >= Rank.DRAINING:  # it keeps its connections, but others may have to wait
             self._grant(primary.target.task, 0)
         else:
-            self._grant(primary.target.task, self._due_s(primary) + LEASE_MARGIN_S - monotonic())
+            self._grant(primary.target.task, max(primary.leased_until_s - monotonic(), 0))
 
     def _choose_primary(self) -> None:
         passing = (each for each in self._replicas.values() if each.passing_since_s is not None)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 import msgspec
+
+LEASE_S: Final = 2.0  # from the start of a check; a stopping primary of any release waits only this long
 
 
 class Rank(IntEnum):
@@ -26,3 +29,4 @@ class Target(msgspec.Struct, frozen=True):
     primary: str = ""  # the check, as in its specification
     check_host: str = ""
     check_scheme: str = ""
+    steady_pattern: str = ""  # that the answer to the check must match for a lease

@@ -10,6 +10,7 @@ from loggos.fleet.api.calls import FleetRight, Routes
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.postgres.launch import DatabaseStep
+from loggos.fleet.postgres.leases import end_leases
 from loggos.fleet.postgres.names import member_name
 from loggos.node.api import ApiError, Arguments, Call, Route
 
@@ -47,6 +48,7 @@ class SwitchoverApi:
                 await switch_over(self._host, task, TIMEOUT_S)
             else:
                 server = await DatabaseStep(self._host).server(task)
+                await asyncio.to_thread(end_leases, server)
                 await asyncio.to_thread(server.api, "/switchover", {"leader": member_name(task.number)}, TIMEOUT_S)
         except (LoggosError, OSError) as error:
             raise ApiError(f"the switchover is not confirmed: {error}. See `loggos db show {rows.name}`", 409) from None

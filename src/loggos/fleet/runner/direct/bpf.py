@@ -15,7 +15,7 @@ STACK: Final = 10
 _SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280}  # both are little-endian
 _MAP_CREATE, _MAP_UPDATE, _MAP_DELETE, _PROG_LOAD, _BTF_LOAD, _LINK_CREATE = 0, 2, 3, 5, 18, 28
 _HASH, _SK_STORAGE = 1, 24
-_NO_PREALLOC: Final = 1  # also keeps a replaced value intact while a program reads it
+_NO_PREALLOC: Final = 1
 _CGROUP_SOCK_ADDR: Final = 18
 _JUMPS: Final = {"==": 0x15, "!=": 0x55, ">=": 0x35}
 _FROM_REGISTER: Final = 0x08
