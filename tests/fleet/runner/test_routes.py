@@ -97,6 +97,11 @@ def test_a_withdrawal_resets_idle_and_busy_clients_and_no_others(rig, task):
     assert set(map(peer, survivors)) == {rig.primary}
 
 
+def test_a_lease_keeps_its_memory_when_another_is_renewed(rig):
+    """The race with a `connect` is too short to provoke, so this asks the kernel whether the map is an array."""
+    assert "map_type:\t2\n" in Path(f"/proc/self/fdinfo/{rig.routes._redirector._leases}").read_text()
+
+
 def test_a_runner_that_cannot_reset_connections_warns_once(rig, tmp_path, capfd):
     with managed_runner(tmp_path, ["setpriv", "--bounding-set=-net_admin"]) as runner:
         for _ in range(2):

@@ -13,8 +13,8 @@ from loggos.fleet.runner.kernel import checked, libc
 R0, R1, R2, R3, R4, R5, R6, R7 = range(8)  # a call takes R1 to R5, returns R0, and preserves the others
 STACK: Final = 10
 _SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280}  # both are little-endian
-_MAP_CREATE, _MAP_UPDATE, _MAP_DELETE, _PROG_LOAD, _BTF_LOAD, _LINK_CREATE = 0, 2, 3, 5, 18, 28
-_HASH, _SK_STORAGE = 1, 24
+_MAP_CREATE, _MAP_UPDATE, _PROG_LOAD, _BTF_LOAD, _LINK_CREATE = 0, 2, 5, 18, 28
+_ARRAY, _SK_STORAGE = 2, 24
 _NO_PREALLOC: Final = 1
 _CGROUP_SOCK_ADDR: Final = 18
 _JUMPS: Final = {"==": 0x15, "!=": 0x55, ">=": 0x35}
@@ -86,9 +86,12 @@ def _bpf(action: str, command: int, layout: str, *fields: int | bytes) -> int:
     return checked(libc.syscall(ctypes.c_long(number), command, attributes, len(attributes)), action)
 
 
-def create_table(value_bytes: int, entries_max: int) -> int:
-    """Return the descriptor of a hash map with keys of 4 bytes."""
-    return _bpf("create a BPF map", _MAP_CREATE, "5I", _HASH, 4, value_bytes, entries_max, _NO_PREALLOC)
+def create_table(value_bytes: int, entries: int) -> int:
+    """Return the descriptor of an array of zeros, with indexes of 4 bytes.
+
+    A hash map would reuse a replaced value's memory for another key, even while a program reads it.
+    """
+    return _bpf("create a BPF map", _MAP_CREATE, "4I", _ARRAY, 4, value_bytes, entries)
 
 
 def create_socket_storage() -> int:
@@ -105,13 +108,8 @@ def create_socket_storage() -> int:
 
 
 def put(table: int, key: bytes, value: bytes) -> None:
-    """Add or replace an entry atomically."""
+    """Overwrite an entry in place."""
     _bpf("update a BPF map", _MAP_UPDATE, "IQQ", table, key, value)
-
-
-def delete(table: int, key: bytes) -> None:
-    """Remove an entry. Raises FileNotFoundError if there is none."""
-    _bpf("delete from a BPF map", _MAP_DELETE, "IQ", table, key)
 
 
 def attach(body: Sequence[Instruction], cgroup: int, hook: int) -> int:

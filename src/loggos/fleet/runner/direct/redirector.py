@@ -6,7 +6,7 @@ import errno
 import os
 import socket
 import struct
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,15 +17,15 @@ from loggos.fleet.runner.direct.sock_diag import reset_tagged
 from loggos.fleet.runner.kernel import now_ms
 from loggos.fleet.runner.settings import KEEPALIVE, LOOPBACK
 
-ROUTES_MAX: Final = 4_096
+PORTS: Final = 1 << 16  # each has room for a lease, which makes 2 MiB
 PROBE_S: Final = 0.5  # a connection on loopback takes this long only if a firewall drops it
 _SO_NETNS_COOKIE: Final = 71
 _CONNECT4, _CONNECT6 = 10, 11  # hooks
 _LOOKUP, _SETSOCKOPT, _SK_STORAGE_GET, _NETNS_COOKIE, _BOOT_NS = 1, 49, 107, 122, 125  # helper functions
 _USER_IP4, _USER_IP6, _USER_PORT, _PROTOCOL, _SOCKET = 4, 8, 24, 36, 64  # offsets in bpf_sock_addr
 _SOURCE_IP4: Final = 24  # in bpf_sock
-_LEASE: Final = struct.Struct("Q8s4sII")
-_UNTIL_NS, _NETWORK, _HOST, _PORT, _TAG = 0, 8, 16, 20, 24  # offsets in a lease
+_LEASE: Final = struct.Struct("8s4sIIQ")  # the time comes last, since it makes the rest valid
+_NETWORK, _HOST, _PORT, _TAG, _UNTIL_NS = 0, 8, 12, 16, 24  # offsets in a lease
 _CALL, _FOUND = R6, R7  # point to the bpf_sock_addr and to the lease
 
 
@@ -92,7 +92,7 @@ class Redirector:
                 stack.callback(os.close, descriptor)
                 return descriptor
 
-            self._leases = owned(bpf.create_table(_LEASE.size, ROUTES_MAX))
+            self._leases = owned(bpf.create_table(_LEASE.size, PORTS))
             self._tags = owned(bpf.create_socket_storage())
             directory = owned(os.open(cgroup, os.O_RDONLY))
             mapped = socket.inet_pton(socket.AF_INET6, f"::ffff:{LOOPBACK}")  # as Java connects
@@ -108,12 +108,11 @@ class Redirector:
     def lease(self, route: Route, until_ms: int) -> None:
         """Send further connections along a route until a time of `now_ms`."""
         address = (socket.inet_aton(route.host), socket.htons(route.port))
-        bpf.put(self._leases, route.key, _LEASE.pack(until_ms * 1_000_000, self._network, *address, route.tag))
+        bpf.put(self._leases, route.key, _LEASE.pack(self._network, *address, route.tag, until_ms * 1_000_000))
 
     def withdraw(self, route: Route) -> None:
         """End a route's lease. Its connections stay."""
-        with suppress(FileNotFoundError):
-            bpf.delete(self._leases, route.key)
+        self.lease(route, 0)
 
     def reset(self, route: Route) -> None:
         """Reset the connections that have taken a route."""
