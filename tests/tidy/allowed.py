@@ -93,6 +93,7 @@ BARE_TASKS: dict[tuple[str, str], str] = {
     ): "a helper process of the benchmark; the link holds its task",
     ("src/loggos/balance/pool/background.py", "BackgroundLoop._spawn"): "a pool lives in its user's loop, and reports its tasks",
     ("src/loggos/fleet/relay/__main__.py", "Relay._accept"): "in a TaskGroup, whose failure ends the process",
+    ("src/loggos/fleet/relay/__main__.py", "Relay.follow"): "the same",
     ("src/loggos/fleet/relay/service.py", "Service.update"): "the same",
     ("src/loggos/host/environment.py", "HostSpawner.spawn"): "the Spawner port itself, real",
     (
