@@ -63,6 +63,7 @@ class S3User(User):
         self.run.histories[path].append(Write(began_s, self.now(), value, parent, status))
         if status == 200:
             self.served_s = began_s
+            await self.read(path, self.s3)  # at once, while another node may still lack the write
 
     async def multipart(self, path, value, condition):
         """Return the status of the completion, which races with another request on the same upload."""
