@@ -324,8 +324,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._budget.count(self, -size)
         if chunks:
             self._transport.writelines(chunks)
-        if self._is_paused:
-            self.resume()
+        self.resume()
 
     def pause_writing(self) -> None:
         """Stop taking requests from a Kafka client that is not reading its responses.
