@@ -1,4 +1,6 @@
-"""Lower bounds for Produce and Fetch: bare Python that makes only the necessary system calls and checksums (decision 7).
+"""Lower bounds for Produce and Fetch: bare Python that makes only the necessary system calls and checksums.
+
+The reasons are in docs/decisions/performance.md.
 
     python bench/produce_floor.py DIRECTORY
 

@@ -30,7 +30,7 @@ OWNERS_SERVER = f"[Service]\nExecStart=busybox httpd -f -p {SSH}\n[Install]\nWan
 
 
 def listed_ports():
-    section = (ROOT / "docs/reference/firewall.md").read_text("utf-8").split("## Ports that stay open\n")[1].split("\n#")[0]
+    section = (ROOT / "docs/reference/nodes.md").read_text("utf-8").split("## Ports that stay open\n")[1].split("\n#")[0]
     return {int(port) for port in re.findall(r"^\| (\d+) \|", section, re.MULTILINE)}
 
 

@@ -1,6 +1,6 @@
 """Curator keeps its chroot across the loss of a session, however the cluster was started.
 
-Its older releases drop the chroot if /zookeeper/config has client addresses (docs/decisions/0047-client-addresses.md).
+Its older releases drop the chroot if /zookeeper/config has client addresses (docs/decisions/machines.md).
 """
 
 import subprocess
@@ -89,7 +89,7 @@ def test_each_release_on_a_cluster_of_the_fixtures(release):
 
 @pytest.mark.full
 def test_which_releases_lose_their_chroot_if_client_addresses_are_published(tmp_path):
-    """docs/reference/zookeeper.md has this table."""
+    """docs/reference/coordination.md has this table."""
     with Cluster.running(tmp_path, 3, {"publish_client_addresses": True}) as cluster:
         assert [release for release in RELEASES if holders(cluster.hosts, release) == 2] == ["4.3.0", "5.1.0", "5.5.0"]
 

@@ -2,7 +2,7 @@
 
 `loggos recover` rebuilds a cluster from one node's data. That data does not show which numbers were issued later, by the lost
 nodes or by an earlier recovery from the same data. So each counter jumps to a value derived from the wall clock, which rises
-faster than any cluster counts (docs/decisions/0026-recovery.md).
+faster than any cluster counts (docs/decisions/members.md).
 """
 
 from __future__ import annotations

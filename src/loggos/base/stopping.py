@@ -1,4 +1,4 @@
-"""The deadlines of the steps in which a node stops (docs/decisions/0050-planned-stops.md), and the wait that they share.
+"""The deadlines of the steps in which a node stops (docs/decisions/machines.md), and the wait that they share.
 
 A step ends as soon as its work is done. All deadlines together stay below NODE_STOP_S, which is less than systemd allows.
 """

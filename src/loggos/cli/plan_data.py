@@ -40,7 +40,7 @@ class DataOptions(OptionGroup):
     token: Annotated[str | None, Option(help=f"Bearer token for the server [default: ${TOKEN_VARIABLE}]")] = None
     user: Annotated[str | None, Option(help=f"NAME[:PASSWORD] for the server [default password: ${PASSWORD_VARIABLE}]")] = None
     csv: Annotated[
-        list[str] | None, Option(metavar="KEY=VALUE", help="Override the detected table format: see docs/reference/planning.md")
+        list[str] | None, Option(metavar="KEY=VALUE", help="Override the detected table format: see docs/reference/capacity.md")
     ] = None
 
     @property

@@ -1,4 +1,4 @@
-"""The limits of the files service, each with its reason and unit. docs/reference/webhdfs.md lists those that affect users."""
+"""The limits of the files service, each with its reason and unit. docs/reference/files.md lists those that affect users."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Its components each contribute their tables and the methods that apply changes to them. It applies each batch of changes from a
 node exactly once (see commands.py), and stores the results of each node's last batch, called its receipt, for that node to read.
-A change that carries a fencing token applies only while that lock is held. docs/decisions/0017-blocks-that-only-grow.md explains
+A change that carries a fencing token applies only while that lock is held. docs/decisions/files.md explains
 the design.
 
 The messages of rejected changes are stored in receipts, so they are part of the replicated state. Rewording one would make the

@@ -1,4 +1,7 @@
-"""A workload's bucket: the rules for its name, URL and public prefixes, and its listing for the proxies (docs/decisions/0087)."""
+"""A workload's bucket: the rules for its name, URL and public prefixes, and its listing for the proxies.
+
+The reasons are in docs/decisions/s3.md.
+"""
 
 from __future__ import annotations
 

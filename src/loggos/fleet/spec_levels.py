@@ -1,4 +1,7 @@
-"""The feature levels of the fleet's specifications (docs/decisions/0010). fleet_file/levels.py finds the one that each needs."""
+"""The feature levels of the fleet's specifications. fleet_file/levels.py finds the one that each needs.
+
+The reasons are in docs/decisions/state.md.
+"""
 
 from typing import Final
 

@@ -1,4 +1,7 @@
-"""Which replicas have to prove themselves, and what counts against them (docs/decisions/0061). agent/trial.py runs a trial."""
+"""Which replicas have to prove themselves, and what counts against them. agent/trial.py runs a trial.
+
+The reasons are in docs/decisions/releases.md.
+"""
 
 from __future__ import annotations
 

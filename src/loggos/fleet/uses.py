@@ -1,4 +1,4 @@
-"""Named ports, and the variables through which a workload finds the services that it uses (docs/reference/addresses.md)."""
+"""Named ports, and the variables through which a workload finds the services that it uses (docs/reference/proxy.md)."""
 
 from __future__ import annotations
 

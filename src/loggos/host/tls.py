@@ -1,6 +1,6 @@
 """TLS between an asyncio transport and a protocol, built on `ssl.SSLObject`.
 
-The event loop's own TLS is not used, for three reasons (docs/decisions/0029-tls-and-users.md). It hides a connection from the
+The event loop's own TLS is not used, for three reasons (docs/decisions/security.md). It hides a connection from the
 listener until the handshake is done, so the listener's limits and deadlines would not apply. It leaves the socket's queue out of
 the write buffer's size. And it keeps large buffers for the life of a connection.
 

@@ -1,7 +1,7 @@
 """Lets a node follow its machine to another address, and find its cluster when the other nodes have moved too.
 
 A node's address is in its certificate, its registrations and all its listeners, so it changes only at a start. A running node
-whose address has been replaced therefore starts again. docs/decisions/0051 says when following is safe.
+whose address has been replaced therefore starts again. docs/decisions/machines.md says when following is safe.
 """
 
 from __future__ import annotations

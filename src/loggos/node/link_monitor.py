@@ -1,4 +1,4 @@
-"""Measures the round trip to each peer, and adapts the consensus engine to slow and distant links (decision 0081).
+"""Measures the round trip to each peer, and adapts the consensus engine to slow and distant links (docs/decisions/consensus.md).
 
 The round trip to a peer is the shortest of its recent samples. A busy process, a queue or a lost packet lengthens single samples,
 and must not slow the failover of a cluster whose nodes are close.

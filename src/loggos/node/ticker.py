@@ -1,7 +1,8 @@
 """The one frequent timer of a control process. It drives the consensus engine and the services' periodic checks.
 
 A wake-up costs far more CPU than a check, and heartbeats wake every node anyway. So an idle leader ticks when its heartbeat is
-due, and an idle follower when that arrives. The follower's own timer fires only if the heartbeat is late (decision 0007).
+due, and an idle follower when that arrives. The follower's own timer fires only if the heartbeat is late.
+The reasons are in docs/decisions/performance.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The state machine of operational settings: alert receivers, silences, backup schedules, and the results of both.
 
 A row has a kind, a name, a JSON value, and optionally a sealed value. The state machine interprets neither. Sealed values use the
-keys of the fleet's secrets under names that no secret can have, so no task can receive one (decision 0054).
+keys of the fleet's secrets under names that no secret can have, so no task can receive one (docs/decisions/monitoring.md).
 """
 
 from __future__ import annotations

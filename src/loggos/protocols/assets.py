@@ -1,4 +1,4 @@
-"""Recognises the assets of a web page by their names, for the proxy and for a replica's folder (docs/decisions/0107).
+"""Recognises the assets of a web page by their names, for the proxy and for a replica's folder (docs/decisions/releases.md).
 
 A bundler puts a hash of a file's content into its name. A hash in hexadecimal is easy to tell from a word. One of eight
 letters and digits, as Vite, Rollup and esbuild write it, sometimes is not: `index-abcdefgh.js` looks like `user-settings.js`.

@@ -1,4 +1,4 @@
-"""How lock-delay travels over the ZooKeeper protocol (docs/decisions/0043-lock-delay.md).
+"""How lock-delay travels over the ZooKeeper protocol (docs/decisions/coordination.md).
 
     setACL  PREFIX/.lock-delay    with the one entry `lock-delay:MILLISECONDS` sets a delay, and `lock-delay:none` removes it
     getData PREFIX/.lock-delay    returns a JSON list of `LockDelay`

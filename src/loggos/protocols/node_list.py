@@ -1,4 +1,4 @@
-"""How a ZooKeeper client learns the other nodes. /zookeeper/config cannot list them (docs/decisions/0047-client-addresses.md)."""
+"""How a ZooKeeper client learns the other nodes. /zookeeper/config cannot list them (docs/decisions/machines.md)."""
 
 from __future__ import annotations
 

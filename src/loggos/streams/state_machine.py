@@ -2,7 +2,7 @@
 
 They share one state machine so that they change atomically. Deleting a topic hides its offsets and removes it from transactions
 in the same log entry, and an offset is committed only if both its group and its transaction allow it
-(docs/decisions/0014-one-machine-for-streams.md).
+(docs/decisions/streams.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Leads the test process's S3 clients to the cluster of an S3 fixture, and keeps botocore from sending requests to Amazon.
 
 Environment variables lead the clients that are created later, and botocore's event hooks those that exist already. The hooks do
-nothing unless an S3 fixture is active, or the current test has requested one. See docs/decisions/0120-fixtures.md.
+nothing unless an S3 fixture is active, or the current test has requested one. See docs/decisions/project.md.
 """
 
 from __future__ import annotations

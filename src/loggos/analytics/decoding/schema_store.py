@@ -1,6 +1,6 @@
 """Reads the schema that Loggos stores with a topic, and combines it with what a user gives for one command.
 
-The schema is a topic setting that brokers list only when asked for it by name. See docs/decisions/0069-topic-schemas.md.
+The schema is a topic setting that brokers list only when asked for it by name. See docs/decisions/streams.md.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
    unless it needs only their text.
 4. Decimals become doubles, with a warning, if the statement overflows otherwise.
 
-See docs/decisions/0070-types-from-every-record.md.
+See docs/decisions/sql.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Keeps copies of the hashed assets of an application's revisions, for pages that outlast their replicas (docs/decisions/0107).
+"""Keeps copies of the hashed assets of an application's revisions, for pages that outlast their replicas.
+
+The reasons are in docs/decisions/releases.md.
 
 - No response to a visitor is kept. The proxy requests each file itself, without cookies or credentials, so all copies are public.
 - It copies what the front page leads to, and what visitors have requested, and only once a service has had two recent revisions.

@@ -1,4 +1,4 @@
-"""Finds the assets that a page, a script or a style sheet refers to, without I/O (docs/decisions/0107).
+"""Finds the assets that a page, a script or a style sheet refers to, without I/O (docs/decisions/releases.md).
 
 Nothing is parsed, so some results are no files. Each of those costs a request that gets 404.
 """

@@ -1,4 +1,4 @@
-"""Steers an application's requests while several of its revisions serve (docs/decisions/0107).
+"""Steers an application's requests while several of its revisions serve (docs/decisions/releases.md).
 
 - A visitor moves only forwards. A response of a later revision sets a cookie, which keeps its visitor off the earlier ones.
 - That alone would soon bring all visitors to the first replica of the latest revision. So while the visitors that it has make

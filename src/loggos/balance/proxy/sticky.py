@@ -1,4 +1,4 @@
-"""Keeps a visitor on one replica, by a cookie that every node's proxy reads alike (docs/decisions/0115).
+"""Keeps a visitor on one replica, by a cookie that every node's proxy reads alike (docs/decisions/proxy.md).
 
 The cookie has a digest of the replica's task, and one of 256 groups. When the replica is gone, the whole value selects its
 successor by rendezvous hashing. So one visitor's concurrent requests move to the same replica, and the visitors spread over all.

@@ -1,7 +1,7 @@
 """Chooses the cluster that a client uses. The first `Source` that names one supplies the addresses.
 
 The context and this machine's node are *implied*: the caller has not mentioned them. Each supplies addresses and credentials
-together or not at all, so an address that the caller gives never gets their credentials (docs/decisions/0076).
+together or not at all, so an address that the caller gives never gets their credentials (docs/decisions/machines.md).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Entries are acknowledged once they are durable. Heartbeats and rejections are an
 for a failed node.
 
 Where two voters are a quorum, the leader also reports its own writes. A follower then applies the leader's commit rule to their
-two disks, so a write through it takes two network hops instead of four (docs/decisions/0008-followers-count-votes.md).
+two disks, so a write through it takes two network hops instead of four (docs/decisions/consensus.md).
 """
 
 from __future__ import annotations

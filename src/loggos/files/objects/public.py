@@ -1,4 +1,4 @@
-"""What anyone may read in a bucket, without signing in (docs/decisions/0122-public-reads.md).
+"""What anyone may read in a bucket, without signing in (docs/decisions/s3.md).
 
 Each source of public access keeps its rules in its own extended attribute of the bucket, so none can undo another's.
 A pattern is a key, or a prefix followed by `*`. It is compared with the same decoded key by which the object is found.

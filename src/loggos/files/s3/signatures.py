@@ -97,7 +97,7 @@ class NotSignedError(S3Error):
     """The rejection of a request without any signature, which can be served only if it asks for something public."""
 
     def __init__(self) -> None:
-        advice = "sign it with the settings from `loggos client-config boto3`, or see docs/reference/public-reads.md"
+        advice = "sign it with the settings from `loggos client-config boto3`, or see docs/reference/s3.md"
         super().__init__(403, "AccessDenied", f"The request is not signed, and what it asks for is not public: {advice}")
 
 

@@ -1,7 +1,7 @@
 """Tells a task whose X-Forwarded-* headers to trust: those of the nodes' proxies, and of the balancers in front of them.
 
 gunicorn 23 does not start if $FORWARDED_ALLOW_IPS has a network, and older servers compare its entries as text. So that variable
-lists single addresses, in the form in which a socket reports them (docs/decisions/0117).
+lists single addresses, in the form in which a socket reports them (docs/decisions/machines.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The routes of `loggos fleet exec`. A session is a temporary task with a copy of a workload's specification (decision 0062).
+"""The routes of `loggos fleet exec`. A session is a temporary task with a copy of a workload's specification.
+
+The reasons are in docs/decisions/fleet.md.
 
 Agents keep no state of a session. The one that a client has reached passes each call to the agent of the task's node, and that
 one to the task's shim (runner/session.py). So a client can repeat any call, at any agent.

@@ -1,4 +1,4 @@
-"""Which choices are in effect, and which outlast a release (docs/decisions/0110). Nothing here changes a row.
+"""Which choices are in effect, and which outlast a release (docs/decisions/releases.md). Nothing here changes a row.
 
 Below RELEASES_LEVEL no choice has a row. Such a choice is read from the workload's history, until a handler gives it one.
 """

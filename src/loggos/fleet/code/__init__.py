@@ -1,4 +1,4 @@
-"""Brings a user's folder to the nodes, with a Python environment for its requirements (docs/decisions/0063).
+"""Brings a user's folder to the nodes, with a Python environment for its requirements (docs/decisions/packaging.md).
 
 On the user's machine:
 

@@ -1,4 +1,4 @@
-"""The rows and commands that say from which stored files a revision starts on each platform (docs/decisions/0106).
+"""The rows and commands that say from which stored files a revision starts on each platform (docs/decisions/packaging.md).
 
 A row is created by the claim of the task that makes its file, and is final once it has a digest. A revision is bound to a row
 when its first task asks for it, and from then on starts from nothing else.

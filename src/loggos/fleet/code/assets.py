@@ -1,4 +1,6 @@
-"""Adds the hashed assets of earlier releases to a replica's folder, for the pages that are still open (docs/decisions/0107).
+"""Adds the hashed assets of earlier releases to a replica's folder, for the pages that are still open.
+
+The reasons are in docs/decisions/releases.md.
 
 The application serves them itself, with its own headers and rules. No file is replaced, and no manifest is added, so the
 application's own pages never refer to them.

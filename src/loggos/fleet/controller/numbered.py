@@ -1,4 +1,4 @@
-"""Creates and ends the numbered replicas of a service with volumes (docs/decisions/0089).
+"""Creates and ends the numbered replicas of a service with volumes (docs/decisions/fleet.md).
 
 A replica cannot move, and its next task is created only after the last one has ended (F14). So every replacement is an outage of
 that replica, and a ready one is stopped only while all others are ready, and if its successor fits (F16). A replica on a silent

@@ -1,4 +1,7 @@
-"""The declaration of one key of a fleet file (docs/decisions/0098). keys.py and the managed services' tables have the keys."""
+"""The declaration of one key of a fleet file. keys.py and the managed services' tables have the keys.
+
+The reasons are in docs/decisions/fleet.md.
+"""
 
 from __future__ import annotations
 

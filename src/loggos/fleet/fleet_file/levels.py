@@ -1,4 +1,4 @@
-"""Finds the settings of a specification that the nodes of an earlier feature level cannot decode (docs/decisions/0010)."""
+"""Finds the settings of a specification that the nodes of an earlier feature level cannot decode (docs/decisions/state.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The handlers that take a database's credentials from one round to the next (docs/decisions/0103).
+"""The handlers that take a database's credentials from one round to the next (docs/decisions/databases.md).
 
 | stage    | instances accept | launches get | it ends when                                   |
 |----------|------------------|--------------|------------------------------------------------|

@@ -78,7 +78,7 @@ class Statements(msgspec.Struct, frozen=True):
 
 
 class DatabaseView(msgspec.Struct, frozen=True):
-    """A database. docs/reference/database-health.md lists the values of `state`."""
+    """A database. docs/reference/postgres.md lists the values of `state`."""
 
     name: str
     state: str

@@ -1,4 +1,4 @@
-"""Runs PostgreSQL's clients in a session: pg_dump, `import`, and every command of the superuser (docs/decisions/0102).
+"""Runs PostgreSQL's clients in a session: pg_dump, `import`, and every command of the superuser (docs/decisions/databases.md).
 
     python -m loggos.fleet.postgres.clients COMMAND [OPTION ...]
 

@@ -1,4 +1,4 @@
-"""The settings of PostgreSQL and Patroni (docs/decisions/0092)."""
+"""The settings of PostgreSQL and Patroni (docs/decisions/databases.md)."""
 
 from __future__ import annotations
 

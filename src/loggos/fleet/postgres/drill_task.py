@@ -1,4 +1,4 @@
-"""A restore drill as a task of the fleet (docs/decisions/0099), and what it exchanges with the process that drives it.
+"""A restore drill as a task of the fleet (docs/decisions/backups.md), and what it exchanges with the process that drives it.
 
 The task is a session, so it ends with its driver, and is never repeated. It reads a `Request` as one line, and writes a `Message`
 on each line. After the message READY, the driver fills the task's bucket, and then closes the task's input.

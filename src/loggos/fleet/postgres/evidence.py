@@ -1,4 +1,4 @@
-"""What an instance's probe measures, what follows from it, and the report that it publishes (docs/decisions/0101)."""
+"""What an instance's probe measures, what follows from it, and the report that it publishes (docs/decisions/databases.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Ends the relays' leases before a planned stop of the primary, so that they hold further connections (docs/decisions/0123)."""
+"""Ends the relays' leases before a planned stop of the primary, so that they hold further connections.
+
+The reasons are in docs/decisions/databases.md.
+"""
 
 from __future__ import annotations
 

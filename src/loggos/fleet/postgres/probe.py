@@ -1,4 +1,4 @@
-"""Checks an instance from inside, and publishes the result (docs/decisions/0101).
+"""Checks an instance from inside, and publishes the result (docs/decisions/databases.md).
 
 On the primary, each round signs in as the application. Every commit makes PostgreSQL archive a WAL segment, so a round commits
 only if others have tried to, if anything on a commit's path has changed, or after WRITE_S. At most one attempt is under way.

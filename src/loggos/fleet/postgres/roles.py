@@ -1,4 +1,6 @@
-"""Compares PostgreSQL's roles with the wanted ones, and runs the statements that remove the difference (docs/decisions/0103).
+"""Compares PostgreSQL's roles with the wanted ones, and runs the statements that remove the difference.
+
+The reasons are in docs/decisions/databases.md.
 
 A role of the fleet file owns objects and has the privileges. After a rotation it has no password, and its two users sign in
 instead. Each is a member of the role, and has its settings and `role`, so that its sessions act as the role.

@@ -1,4 +1,6 @@
-"""The znode through which an agent asks for another major version, and the instances carry that out (docs/decisions/0104).
+"""The znode through which an agent asks for another major version, and the instances carry that out.
+
+The reasons are in docs/decisions/databases.md.
 
     CHECKING     every instance checks its machine
     REHEARSING   the primary becomes the *worker*, and upgrades an empty copy of the schema

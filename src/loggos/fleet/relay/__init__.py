@@ -1,4 +1,4 @@
-"""The relay: the process that serves a node's stable addresses (docs/decisions/0091).
+"""The relay: the process that serves a node's stable addresses (docs/decisions/databases.md).
 
     agent (agent/addresses.py) --replicas--> runner (runner/relay.py) --replicas and listeners--> relay
 

@@ -1,4 +1,4 @@
-"""Carries many TCP connections over one stream: the standard input and output of a session (docs/decisions/0102).
+"""Carries many TCP connections over one stream: the standard input and output of a session (docs/decisions/databases.md).
 
     python -m loggos.fleet.relay.tunnel PREFIX
 

@@ -1,4 +1,4 @@
-"""Makes a container that binds its image's port, such as 80, listen on its task's $PORT (docs/decisions/0066).
+"""Makes a container that binds its image's port, such as 80, listen on its task's $PORT (docs/decisions/packaging.md).
 
 A seccomp filter suspends each bind(2) of the container and notifies the keeper (seccomp_unotify(2)). If it is for that TCP port,
 the keeper binds the caller's socket to $PORT. Any other call continues unchanged. The keeper has no right to the host's ports

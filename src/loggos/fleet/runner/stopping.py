@@ -1,4 +1,4 @@
-"""Sends a task's stop signal to its main processes, once each, and then ends what they leave behind (docs/decisions/0062).
+"""Sends a task's stop signal to its main processes, once each, and then ends what they leave behind (docs/decisions/fleet.md).
 
 A stop proceeds in rounds. Each signals the topmost processes that are left, and lasts until those have exited. The first round
 sends the stop signal, and later ones SIGTERM. A shell forwards no signal by itself, so a round looks through it:

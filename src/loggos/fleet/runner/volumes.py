@@ -1,4 +1,4 @@
-"""The volumes of one runner: directories that outlive tasks, each named by its key (docs/decisions/0090).
+"""The volumes of one runner: directories that outlive tasks, each named by its key (docs/decisions/fleet.md).
 
 Only `create` makes a volume, and only `delete` removes one, so a task never starts on an empty directory by accident.
 

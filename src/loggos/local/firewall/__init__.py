@@ -1,1 +1,1 @@
-"""The nftables rules by which an installed node's private ports admit only members (docs/decisions/0116)."""
+"""The nftables rules by which an installed node's private ports admit only members (docs/decisions/machines.md)."""

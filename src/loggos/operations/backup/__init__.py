@@ -1,4 +1,4 @@
-"""Backup and restore of a whole cluster (docs/backup.md, docs/decisions/0033-backup.md).
+"""Backup and restore of a whole cluster (docs/backup.md, docs/decisions/backups.md).
 
 A backup is the cluster at one log entry. When that entry is applied, one node saves the replicated state (node_service.py), and
 each partition leader records where its log ends (source.py). The entry also takes a lease that holds back every deletion

@@ -1,4 +1,4 @@
-"""Encrypts the files of a backup repository under a passphrase. docs/decisions/0057 gives the reasons.
+"""Encrypts the files of a backup repository under a passphrase. docs/decisions/backups.md gives the reasons.
 
 scrypt turns the passphrase and a random salt into a key for AES-256-GCM, a key for the HMAC-SHA-256 that names objects, and a
 check value. Salt and check value are the *key id*, which is public. An encrypted file is

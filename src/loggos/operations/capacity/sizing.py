@@ -1,7 +1,8 @@
 """Compares what a workload reserves with what its busiest replica used, and recommends `cpu` and `memory`.
 
 Too little CPU only slows a replica down, so CPU follows a percentile. Too little memory kills it, so memory follows the peak.
-Raising needs only use that is certain, whereas lowering needs a whole day and the most that may have been used (decision 0067).
+Raising needs only use that is certain, whereas lowering needs a whole day and the most that may have been used.
+The reasons are in docs/decisions/capacity.md.
 """
 
 from __future__ import annotations

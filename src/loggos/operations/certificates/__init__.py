@@ -1,1 +1,1 @@
-"""The proxy's certificates from an ACME CA: which hosts need one, their orders, and their renewal (decision 0065)."""
+"""The proxy's certificates from an ACME CA: which hosts need one, their orders, and their renewal (docs/decisions/proxy.md)."""

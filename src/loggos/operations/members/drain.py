@@ -1,7 +1,7 @@
 """Drains nodes: the operator's side of moving partitions and blocks off a node before it leaves the cluster.
 
 A drain is one record on the log, so it survives restarts and leader changes. The moves are made by the streams rebalancer
-(streams/topics/rebalancing.py) and by the decommissioning of blocks. See docs/decisions/0032-draining-and-rebalancing.md.
+(streams/topics/rebalancing.py) and by the decommissioning of blocks. See docs/decisions/members.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The operator's side of maintenance and of rolling restarts. See docs/decisions/0050-planned-stops.md.
+"""The operator's side of maintenance and of rolling restarts. See docs/decisions/machines.md.
 
 The maintenance mark and the turn to restart are records on the log, so they survive restarts and leader changes. The controllers
 of streams and of the fleet act on the mark, and so does node/registrations/handover.py.

@@ -1,4 +1,4 @@
-"""Records the nodes' zones on the log, and the zone that leaders prefer. See docs/decisions/0082-zones.md."""
+"""Records the nodes' zones on the log, and the zone that leaders prefer. See docs/decisions/members.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides, before a cluster's first start, which node's import from ZooKeeper it starts from (docs/decisions/0044).
+"""Decides, before a cluster's first start, which node's import from ZooKeeper it starts from (docs/decisions/coordination.md).
 
 The servers of an ensemble stop at different zxids, and only the newest is sure to have every acknowledged write. So a node that
 has imported *offers* its tree in its handshake with the other voters:

@@ -1,4 +1,4 @@
-"""Runs a node's monitor process while it has a duty, and restarts it if it exits or hangs (decision 0054)."""
+"""Runs a node's monitor process while it has a duty, and restarts it if it exits or hangs (docs/decisions/monitoring.md)."""
 
 from __future__ import annotations
 

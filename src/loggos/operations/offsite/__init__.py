@@ -1,4 +1,4 @@
-"""What follows a schedule's backups to its store, so that a disaster loses little (docs/decisions/0100).
+"""What follows a schedule's backups to its store, so that a disaster loses little (docs/decisions/backups.md).
 
 An *interim backup* is a backup that the cluster takes by itself: hourly while files change, and at once for a database that no
 backup can recover as it is. The *tail* is the WAL that was archived after a backup. backup/tail.py has the layout of both.

@@ -1,4 +1,4 @@
-"""Restores one topic, path or table from a backup into a running cluster (docs/decisions/0058-partial-restore.md).
+"""Restores one topic, path or table from a backup into a running cluster (docs/decisions/backups.md).
 
 Each is written under a staging name, and published by one atomic step that fails if the target exists.
 """

@@ -1,4 +1,4 @@
-"""Joins the settings of a fleet file with the artifacts that one of its environments has run (docs/decisions/0111)."""
+"""Joins the settings of a fleet file with the artifacts that one of its environments has run (docs/decisions/releases.md)."""
 
 from __future__ import annotations
 

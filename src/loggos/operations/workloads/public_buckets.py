@@ -1,4 +1,4 @@
-"""The leader's plan that keeps the buckets' public prefixes equal to the workloads' `bucket_public` (docs/decisions/0087)."""
+"""The leader's plan that keeps the buckets' public prefixes equal to the workloads' `bucket_public` (docs/decisions/s3.md)."""
 
 from __future__ import annotations
 

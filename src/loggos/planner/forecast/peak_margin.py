@@ -2,7 +2,7 @@
 
 At each origin in the history, the peak of the window before it predicts the peak of the window after it. The margin is a multiple
 of the mean absolute error of these predictions, in logarithms. A history has too few independent windows for a high quantile, so
-it gives only the scale, and the multiple comes from the tuning half of `bench.forecast_calibration` (decision 0073).
+it gives only the scale, and the multiple comes from the tuning half of `bench.forecast_calibration` (docs/decisions/capacity.md).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A group is a consumer group exactly while one of its members uses the consumer protocol. The entry that adds the first such member
 upgrades the group, and the entry that removes the last one downgrades it, so a coordinator never finds it half converted. Members
-keep their partitions and their generations in both directions (docs/decisions/0072-group-protocol-changes.md).
+keep their partitions and their generations in both directions (docs/decisions/streams.md).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Sampled validation: decodes produced batches as a consumer would, as far as a CPU budget allows.
 
-Decoding every record in Python costs more than all other work of a bulk produce (docs/decisions/0021-sampled-validation.md).
+Decoding every record in Python costs more than all other work of a bulk produce (docs/decisions/streams.md).
 So a broker spends a fixed share of a core on it, which covers every batch at moderate rates. Each connection also has a small
 budget of its own, so a client with a broken encoder is caught at its first batch while other clients keep the broker busy.
 Costs are estimated from sizes instead of measured, which keeps simulations deterministic.

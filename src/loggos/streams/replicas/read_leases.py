@@ -1,4 +1,4 @@
-"""Lets consumers fetch from a follower (KIP-392). See docs/decisions/0082-zones.md.
+"""Lets consumers fetch from a follower (KIP-392). See docs/decisions/members.md.
 
 A follower serves consumers only under a *read lease*, which the leader renews while the follower is in the ISR and has consumers.
 The leader sends such a follower each advance of the high watermark at once. The follower confirms each renewal with the first

@@ -1,4 +1,4 @@
-"""Turns the bytes of keys and values into JSON text: the first stage of decoding. See docs/reference/record-formats.md."""
+"""Turns the bytes of keys and values into JSON text: the first stage of decoding. See docs/reference/kafka.md."""
 
 from loggos.analytics.decoding.formats.errors import FormatError
 from loggos.analytics.decoding.formats.hints import ITEM, Hint, Hints, merge_hints

@@ -1,4 +1,6 @@
-"""HTTP/2 towards clients (RFC 9113). hyperframe parses and builds the frames, and hpack codes the fields (docs/decisions/0114).
+"""HTTP/2 towards clients (RFC 9113). hyperframe parses and builds the frames, and hpack codes the fields.
+
+The reasons are in docs/decisions/proxy.md.
 
 frames.py       cuts the input into frames of bounded size, without I/O
 fields.py       translates between lists of fields and the heads of HTTP/1.1, without I/O

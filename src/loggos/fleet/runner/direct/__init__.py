@@ -1,4 +1,4 @@
-"""Direct connections: the kernel connects a task straight to the primary behind a stable address (docs/decisions/0123).
+"""Direct connections: the kernel connects a task straight to the primary behind a stable address (docs/decisions/databases.md).
 
     relay --leases--> routes.py --> redirector.py --> bpf.py (redirects connections), sock_diag.py (resets them)
 
