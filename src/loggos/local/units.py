@@ -134,7 +134,8 @@ ProtectSystem=strict
 ProtectHome=read-only
 RestrictAddressFamilies=AF_UNIX AF_NETLINK
 """
-_LAUNCHER: Final = (  # root, with what it takes to start, measure and stop the processes of other users (docs/decisions/capacity.md)
+# Root, with what it takes to start, measure and stop the processes of other users (docs/decisions/fleet.md).
+_LAUNCHER: Final = (
     "CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETUID CAP_SETGID CAP_NET_BIND_SERVICE "
     "CAP_SYS_ADMIN CAP_SYS_PTRACE CAP_NET_ADMIN"  # the last resets direct connections (docs/decisions/databases.md)
 )

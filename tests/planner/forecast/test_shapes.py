@@ -42,7 +42,7 @@ def test_every_shape_is_no_worse_than_naive_and_its_intervals_hold(name: str, sp
 @pytest.mark.timeout(3_600)
 def test_over_all_shapes_intervals_hold_as_often_as_they_say() -> None:
     found = [outcome(name, span) for name in SHAPES for span in SPANS]
-    # The calibration on real series widens the intervals, so on these synthetic ones they hold too often (docs/decisions/capacity.md).
+    # The calibration on real series widens the intervals, so on these synthetic ones they hold too often.
     assert 0.78 <= np.mean([one.covered[0] for one in found]) <= 0.88
     assert 0.93 <= np.mean([one.covered[1] for one in found]) <= 0.97
     assert np.mean([one.held for one in found]) >= 0.9

@@ -146,7 +146,7 @@ class Managed:
     is_drilled = False  # restore drills test its archive
     is_unprivileged = False  # its command never runs as root
     has_environment = False
-    steady_pattern = ""  # if set, its users bypass the relay while the answer to the check `primary` matches (docs/decisions/databases.md)
+    steady_pattern = ""  # if set, its users bypass the relay while the answer to the check `primary` matches
     checks_own_address = False  # its instances get the port of its stable address in $LOGGOS_STABLE_PORT
     # A built-in service runs this command of Loggos, which reloads its profile and answers the runner's watchdog. A cluster has
     # one, which belongs to no project. Its workload and its account have the name of its table.

@@ -1,4 +1,4 @@
-"""Who owns what in the directory of a runner that has a node user (docs/decisions/capacity.md).
+"""Who owns what in the directory of a runner that has a node user (docs/decisions/fleet.md).
 
     ./, tasks/                root      0711
     tasks/ID/                 root      0710, with the account's group; the directories in it are the account's
