@@ -20,7 +20,7 @@ CORES = os.cpu_count() or 1
 # The jobs of each tier, with the prefixes of their files below tests/. The longest matching prefix applies.
 JOBS = {
     "slow": {
-        "slow-platform": ("fleet/", "operations/", "members/", "keys/", "security/", "docs/", "ui/", "chaos/", "guest/"),
+        "slow-platform": ("fleet/", "operations/", "keys/", "security/", "docs/", "ui/", "chaos/", "guest/"),
         "slow-services": ("",),
     },
     "full": {
@@ -29,9 +29,9 @@ JOBS = {
         "chaos": ("chaos/",),
         "upgrades": ("chaos/test_released", "chaos/test_old_node", "chaos/test_upgrade", "release/"),
         "clients": ("client/", "cli/", "testing/"),
-        "interop": ("interop/", "formats/"),
+        "interop": ("interop/", "analytics/decoding/formats/"),
         "streams": ("streams/",),
-        "data": ("files/", "jobs/", "sql/", "tables/"),
+        "data": ("files/", "jobs/", "analytics/"),
         "fleet": ("fleet/",),
         "fleet-simulator": ("fleet/simulation/", "fleet/machine/"),
         "databases": ("fleet/postgres/",),
@@ -40,7 +40,7 @@ JOBS = {
         "operations": ("operations/",),
         "backups": ("operations/backup/", "operations/migration/", "operations/erasure/"),
         "procedures": ("docs/",),
-        "members": ("members/", "security/"),
+        "members": ("operations/members/", "security/"),
         "console": ("ui/",),
         "guests": ("guest/",),
         "guests-lifecycle": ("guest/test_one_machine", "guest/test_three_machines"),

@@ -161,7 +161,7 @@ CONDITIONS: dict[str, Callable[[], bool]] = {
     "no-valkey": lambda: not import_module("tests.fleet.redis.group").VALKEY,
     "no-postgis": lambda: not any(Path("/usr/share/postgresql").glob("*/extension/postgis_topology.control")),
     "one-postgres": lambda: len(import_module("loggos.fleet.postgres.programs").installed_versions()) < 2,
-    "no-debezium": lambda: not import_module("tests.formats.peers").are_installed(),
+    "no-debezium": lambda: not import_module("tests.analytics.decoding.formats.peers").are_installed(),
     "no-sshd": lambda: not os.path.exists("/usr/sbin/sshd"),
     "no-kernel-tools": lambda: not all(map(shutil.which, ("make", "gcc", "flex", "bison", "bc"))),
     "no-nft": lambda: shutil.which("nft") is None,

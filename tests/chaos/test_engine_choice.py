@@ -25,8 +25,8 @@ from tests.cli.kit import DEADLINE_S, LOGGOS, environment, error_line, loggos, l
 from tests.cli.test_up import running
 from tests.interop.cluster import Cluster, Node
 from tests.jobs.kit import apart, words
-from tests.members.test_commands import JoinableCluster
 from tests.operations.erasure.kit import files_in
+from tests.operations.members.test_commands import JoinableCluster
 from tests.operations.migration.test_datadir import Files
 from tests.reserved_ports import reserved_base
 from tests.skip_ledger import RELEASES, has_released_commit

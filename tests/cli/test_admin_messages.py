@@ -1,6 +1,5 @@
 """How the administrative commands find a cluster, and what they say after common mistakes. No node runs here."""
 
-
 import pytest
 
 from loggos.base.errors import ConfigError

@@ -78,9 +78,9 @@ def test_a_group_is_seen_and_put_elsewhere(cluster: Cluster) -> None:
         run(cluster, "group", "reset", "billing", "--topic", "payments", "--to", "earliest")
     consumer.close()
     for to, offset in (("earliest", 0), ("latest", 10), ("7", 7), ("99", 10)):
-        assert json_of(
-            cluster, "group", "reset", "billing", "--topic", "payments", "--to", to
-        )["positions"][0]["offset"] == offset
+        assert (
+            json_of(cluster, "group", "reset", "billing", "--topic", "payments", "--to", to)["positions"][0]["offset"] == offset
+        )
     assert "billing" in run(cluster, "group", "ls")
     with pytest.raises(LoggosError, match="use earliest, latest"):
         run(cluster, "group", "reset", "billing", "--topic", "payments", "--to", "yesterday")

@@ -337,9 +337,7 @@ def test_status_of_any_node_is_that_of_the_cluster(tmp_path: Path) -> None:
     with running(tmp_path, "--no-fleet", "--ephemeral", "--base-port", str(base_port())) as (_, description):
         addresses = [node["zookeeper"] for node in description["nodes"]]
         for address in addresses:
-            answers = wait_for(
-                lambda at=address: len(found := cluster_status(at, DEADLINE_S)) == 3 and found, "all are heard of"
-            )
+            answers = wait_for(lambda at=address: len(found := cluster_status(at, DEADLINE_S)) == 3 and found, "all are heard of")
             assert [answer["address"] for answer in answers] == addresses
         followers = [place for place in range(3) if answers[place]["mode"] == "follower"]
         assert len(followers) == 2 and [answer["mode"] for answer in answers].count("leader") == 1

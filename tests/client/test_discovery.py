@@ -16,7 +16,7 @@ from tests.chaos.releases import released
 from tests.client.proxy import Proxy
 from tests.interop import zookeeper
 from tests.interop.cluster import Cluster
-from tests.members.test_commands import JoinableCluster
+from tests.operations.members.test_commands import JoinableCluster
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.process

@@ -238,9 +238,11 @@ def test_learners_and_unattended_followers_are_notified_of_choices_only() -> Non
     world.run(200)
     leader.sent.clear()
     assert world.propose(leader, b"x")
-    assert (
-        len(reported_votes(leader, idle)), len(reported_votes(leader, busy)), len(reported_votes(leader, learner))
-    ) == (0, 1, 0)
+    assert (len(reported_votes(leader, idle)), len(reported_votes(leader, busy)), len(reported_votes(leader, learner))) == (
+        0,
+        1,
+        0,
+    )
     world.flush()
     assert learner.state == busy.state == [b"x"] and idle.state == []
     assert (len(news(leader, idle)), len(news(leader, learner))) == (0, 1)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.kit import DEADLINE_S, environment
-from tests.members.network import PrivateNetwork
+from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks
 
 ROOT = Path(__file__).parents[2]

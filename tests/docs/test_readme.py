@@ -21,7 +21,7 @@ from tests.cli.kit import DEADLINE_S, environment
 from tests.fleet import notes
 from tests.fleet.postgres import programs
 from tests.fleet.postgres.kit import needs_postgres
-from tests.members.network import PrivateNetwork
+from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks
 from tests.waiting import wait_for
 

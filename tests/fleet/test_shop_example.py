@@ -14,9 +14,9 @@ from loggos.fleet.agent.offer import Capacity
 from loggos.fleet.fleet_file.reader import read_fleet_file
 from loggos.fleet.fleet_file.workload import default_resources
 from loggos.fleet.proxy.table import default_proxy
+from tests.analytics.tables.kit import summary
 from tests.fleet.running import DEADLINE_S, running_fleet
 from tests.security.test_correct_use import denials
-from tests.tables.kit import summary
 from tests.waiting import wait_for
 
 SHOP = Path(__file__).parents[2] / "examples" / "shop"

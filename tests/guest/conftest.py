@@ -5,7 +5,7 @@ import pytest
 
 from tests.guest import image, kernel
 from tests.guest.machine import Guest
-from tests.members.network import PrivateNetwork
+from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks
 
 

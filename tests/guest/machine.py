@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 
 from tests.guest import image
-from tests.members.network import SUBNET
+from tests.operations.members.network import SUBNET
 
 PATIENCE_S = 600  # for a boot, a shutdown, a line of output or a condition
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))

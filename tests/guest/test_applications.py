@@ -9,7 +9,7 @@ from tests.fleet import databases, nginx_image, pebble
 from tests.fleet.notes import PASSWORD, wheels
 from tests.guest import steps
 from tests.guest.steps import AS_ADMIN
-from tests.members.network import SUBNET
+from tests.operations.members.network import SUBNET
 
 pytestmark = [
     pytest.mark.full,

@@ -8,8 +8,8 @@ from tests.guest import steps
 from tests.guest.image import ROOT
 from tests.guest.steps import AS_ADMIN
 from tests.guest.test_three_machines import at_once
-from tests.members.network import SUBNET
-from tests.members.scan import reachable
+from tests.operations.members.network import SUBNET
+from tests.operations.members.scan import reachable
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]

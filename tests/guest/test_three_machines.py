@@ -15,7 +15,7 @@ from tests.guest import steps
 from tests.guest.image import DEBIAN_12, DEBIAN_13, ROOT
 from tests.guest.machine import Guest
 from tests.guest.steps import ROOT_RELEASE, unit
-from tests.members.test_machines import Operator
+from tests.operations.members.test_machines import Operator
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3_600)]

@@ -15,7 +15,7 @@ from tests.chaos.test_engine_choice import local_cluster
 from tests.cli.kit import loggos
 from tests.interop import maven, zookeeper
 from tests.interop.cluster import DEADLINE_S, HOST, Cluster
-from tests.members.test_commands import JoinableCluster
+from tests.operations.members.test_commands import JoinableCluster
 from tests.operations.migration.test_datadir import Files
 from tests.operations.migration.test_move import running, servers
 from tests.skip_ledger import has_java_compiler

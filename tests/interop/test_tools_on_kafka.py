@@ -70,7 +70,7 @@ def test_commands_and_client(servers: str) -> None:
 
 
 def test_sql(servers: str) -> None:
-    from tests.sql.records import plain_read, write_history
+    from tests.analytics.sql.records import plain_read, write_history
 
     write_history(servers, "history")
     words = ["sql", "SELECT partition, offset, key, n FROM topics.history ORDER BY ALL", "--json", "--kafka", servers]

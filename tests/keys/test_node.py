@@ -17,7 +17,7 @@ from loggos.fleet.runner.client import shut_down_runner
 from loggos.protocols.kafka.errors import Code
 from tests.cli.kit import DEADLINE_S, error_line, kazoo_client, loggos
 from tests.keys.nodes import http, running_node
-from tests.members.machines import Machine
+from tests.operations.members.machines import Machine
 from tests.reserved_ports import free_ports, reserved_base
 from tests.streams.kafka.raw import Raw
 from tests.waiting import wait_for

@@ -1,4 +1,4 @@
-"""The doctor's verdicts follow from its evidence. tests/members/test_doctor.py runs the command on networks."""
+"""The doctor's verdicts follow from its evidence. tests/operations/members/test_doctor.py runs the command on networks."""
 
 import itertools
 import resource

@@ -120,7 +120,8 @@ def test_a_process_binds_to_a_lock_and_hears_that_it_is_gone() -> None:
         await clients.run(delete(b"/lock"))
         await until(lambda: not producers.totals)
         assert [event for _, event in reported] == [
-            LockBound(b"/lock", token, b"producer %d" % token), LockReleased(b"/lock", token)
+            LockBound(b"/lock", token, b"producer %d" % token),
+            LockReleased(b"/lock", token),
         ]
         assert binding.codes == [[0], [-101]], "what others did is no news for it"
         assert node.machines[1].totals == {} and log.index == node.replica.index and not node.fatal

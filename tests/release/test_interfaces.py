@@ -18,9 +18,7 @@ def test_every_released_command_flag_and_documented_metric_exists() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(
-    "name", [pytest.param("core", marks=pytest.mark.slow), pytest.param("secured", marks=pytest.mark.full)]
-)
+@pytest.mark.parametrize("name", [pytest.param("core", marks=pytest.mark.slow), pytest.param("secured", marks=pytest.mark.full)])
 def test_a_script_gets_the_released_exit_codes_keys_and_metrics(name: str, tmp_path: Path) -> None:
     lines = SCRIPTS[name].strip().splitlines()
     recorded = promised()

@@ -33,7 +33,7 @@ REPLAYED_BY = {
     ],
     "Consul CVE-2018-19653: nodes send plain text although TLS is configured": [
         TLS + "test_the_traffic_between_nodes_holds_no_plain_text",
-        "members/test_machines.py::test_a_cluster_is_founded_repaired_grown_shrunk_and_restored_under_load",
+        "operations/members/test_machines.py::test_a_cluster_is_founded_repaired_grown_shrunk_and_restored_under_load",
     ],
     "ZooKeeper CVE-2024-23944: watch events are not authorized": [ZNODES + "test_watch_events_are_authorized_as_they_fire"],
     "etcd GHSA-rfx7-8w68-q57q: nested operations are not checked": [ZNODES + "test_one_forbidden_part_fails_a_whole_multi"],

@@ -5,8 +5,8 @@ import pytest
 
 from loggos.ui import routes
 from loggos.ui.request import link
+from tests.analytics.tables.kit import copy_numbers
 from tests.fleet.running import running_fleet, service
-from tests.tables.kit import copy_numbers
 from tests.ui.browser import MARKUP
 from tests.ui.test_jobs import coordinating
 

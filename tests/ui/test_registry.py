@@ -9,10 +9,10 @@ import pytest
 from playwright.sync_api import expect
 
 from loggos.testing import start_cluster
+from tests.analytics.decoding.formats.encoding import framed, serving
+from tests.analytics.sql.records import write
 from tests.cli.kit import environment
 from tests.cli.test_topic_schema import AVRO, TOWN
-from tests.formats.encoding import framed, serving
-from tests.sql.records import write
 from tests.ui.browser import Tab
 from tests.ui.test_sql import run
 

@@ -14,7 +14,7 @@ from loggos.client import kafka_admin
 from loggos.protocols.kafka.client import Kafka
 from loggos.security.kafka_settings import librdkafka_settings
 from loggos.security.profile import load_profile
-from tests.tables.kit import add_reader, copy_numbers, load, summary
+from tests.analytics.tables.kit import add_reader, copy_numbers, load, summary
 from tests.ui.browser import MARKUP
 
 pytestmark = pytest.mark.process

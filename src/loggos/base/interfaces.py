@@ -1,7 +1,7 @@
 """The interfaces between Loggos and its environment (disk, network, clock), and between services and the replicated log.
 
 The environment has two implementations: `host` for real systems and `sim.environment` for simulation. One conformance suite,
-tests/ports/, checks that both keep these rules:
+tests/base/interfaces/, checks that both keep these rules:
 
 - Disk: a write is durable only after its `write_sync` has completed, and a file's name only after `sync_dir` of its directory.
   After a failed write or sync, the file raises StorageError permanently, because a later success would prove nothing.

@@ -11,5 +11,5 @@
     descriptors.py     the file descriptor limit
     signals.py         the signals that stop a command
 
-This package knows no service. The suite in tests/ports/ holds it to the same rules as the simulated environment.
+This package knows no service. The suite in tests/base/interfaces/ holds it to the same rules as the simulated environment.
 """

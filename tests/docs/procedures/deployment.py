@@ -10,7 +10,7 @@ import pytest
 
 from tests.docs.procedures.machine import Machine
 from tests.docs.procedures.pages import block, printed
-from tests.members.network import PrivateNetwork
+from tests.operations.members.network import PrivateNetwork
 from tests.skip_ledger import may_make_networks, may_mount
 
 HERE = Path(__file__).parent

@@ -12,7 +12,7 @@ from tests.chaos.test_released import start_released
 from tests.files.s3.kit import boto_client
 from tests.files.webhdfs.asking import SUPERUSER
 from tests.interop.cluster import Cluster
-from tests.members.test_mixed_releases import responding_stores
+from tests.operations.members.test_mixed_releases import responding_stores
 from tests.skip_ledger import has_released_commit
 from tests.waiting import wait_for
 

@@ -28,7 +28,7 @@ from tests.fleet.postgres.commits import Commit, longest_pause_s, violations
 from tests.fleet.postgres.kit import SHOP
 from tests.fleet.postgres.programs import wheels
 from tests.fleet.runner.harness import may_redirect
-from tests.members.network import PrivateNetwork
+from tests.operations.members.network import PrivateNetwork
 from tests.waiting import wait_for
 
 FAULTS = ("kill", "partition", "pause", "pause_patroni")

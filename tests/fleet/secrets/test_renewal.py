@@ -19,7 +19,7 @@ from loggos.operations.workloads.renewal import is_replaced_unnoticed
 from tests.chaos.services import add_data_services
 from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet, service
 from tests.interop.cluster import HOST, Cluster
-from tests.members import web_service
+from tests.operations.members import web_service
 from tests.waiting import wait_for
 
 WEB = service(

@@ -32,9 +32,9 @@ from loggos.security.profile import load_profile
 from loggos.streams.transactions.commands import AddToTxn, EndTxn, InitProducer
 from loggos.streams.transactions.table_rows import ProducerIdentity
 from tests.cli.kit import LOGGOS, environment, error_line, loggos, loggos_json
-from tests.members.machines import Machine
 from tests.operations.backup.simulated import simulated
 from tests.operations.erasure.test_simulated import batch_of
+from tests.operations.members.machines import Machine
 from tests.reserved_ports import reserved_base
 from tests.security.secured import secured_cluster
 from tests.waiting import wait_for

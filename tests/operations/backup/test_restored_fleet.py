@@ -18,8 +18,8 @@ from loggos.security.secrets_directory import SecretsDirectory
 from tests.chaos.releases import released
 from tests.cli.kit import LOGGOS, environment, error_line, loggos
 from tests.fleet.running import RunningFleet, service
-from tests.members.machines import Machine
 from tests.operations.backup.test_encryption import contents
+from tests.operations.members.machines import Machine
 from tests.reserved_ports import reserved_base
 from tests.skip_ledger import has_released_commit
 from tests.waiting import wait_for

@@ -10,10 +10,10 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from loggos import connect
 from loggos.client.files.filesystem import LoggosFileSystem
+from tests.analytics.tables.kit import column, copy_numbers
+from tests.analytics.tables.test_sink import new_sink
 from tests.cli.kit import DEADLINE_S, error_line, loggos, loggos_json
 from tests.operations.erasure.kit import files_in, holding
-from tests.tables.kit import column, copy_numbers
-from tests.tables.test_sink import new_sink
 
 pytestmark = pytest.mark.process
 KEY = b"\xff\0the key to erase"

@@ -1,10 +1,10 @@
 """Follows real problems through `status`, the console's overview, the metrics, a webhook and a mail server.
 
-    with start_cluster(3, secure=True) as cluster, watching(cluster) as watch:
-        cluster.faults.kill(3)
-        watch.appears("node_down:3")
-        cluster.faults.heal()
-        watch.clears("node_down:3")
+with start_cluster(3, secure=True) as cluster, watching(cluster) as watch:
+    cluster.faults.kill(3)
+    watch.appears("node_down:3")
+    cluster.faults.heal()
+    watch.clears("node_down:3")
 """
 
 from __future__ import annotations

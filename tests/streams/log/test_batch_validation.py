@@ -23,7 +23,12 @@ PLAIN, COMPACTED = TopicSettings(), TopicSettings(cleanup_policy=(COMPACT,), max
 def batch(body: bytes = KEYED, **other: int) -> bytearray:
     """One record, by default."""
     header_fields = {
-        "records": 1, "last_delta": other.get("records", 1) - 1, "magic": MAGIC, "attributes": 0, "producer": -1, "epoch": -1
+        "records": 1,
+        "last_delta": other.get("records", 1) - 1,
+        "magic": MAGIC,
+        "attributes": 0,
+        "producer": -1,
+        "epoch": -1,
     }
     header_fields |= {"sequence": -1, "length": HEADER_BYTES - 12 + len(body), **other}
     fields = (
