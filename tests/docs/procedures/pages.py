@@ -17,14 +17,34 @@ PAGES = (
     "reference/access.md",
     "reference/backups.md",
 )
+# Sections of those pages that are no procedures. Their commands have tests of their own, or belong to the operating system.
+OTHER_SECTIONS = {
+    "reference/nodes.md": (
+        "The fleet's nodes",
+        "Finding a cluster",
+        "Networks",
+        "The firewall",
+        "Checking a machine",
+        "Linux distributions",
+    ),
+    "reference/backups.md": ("What erasure does",),
+}
 _PROGRAM = r"(?:sudo|loggos|systemctl|journalctl|pip|docker|ssh|curl) "
 _COMMAND = re.compile(rf"^ *\w*\$ (.+)|^ {{4,}}({_PROGRAM}.+)|`({_PROGRAM}[^`\n]+)`", re.M)
+
+
+def _procedures(page):
+    text = (DOCS / page).read_text("utf-8")
+    for heading in OTHER_SECTIONS.get(page, ()):
+        assert f"\n## {heading}\n" in text, f"{page} has no section {heading!r}: update OTHER_SECTIONS"
+        text = text.replace(section(page, heading), "")
+    return text
 
 
 @cache
 def commands():
     """Return the commands at prompts, in indented blocks and in code spans, without their comments."""
-    found = [match for page in PAGES for match in _COMMAND.findall((DOCS / page).read_text("utf-8"))]
+    found = [match for page in PAGES for match in _COMMAND.findall(_procedures(page))]
     return {"".join(match).partition(" # ")[0].strip() for match in found}
 
 
