@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from bench.forecast_sources import git
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
 from loggos.fleet.history.merge import Point
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.operations.capacity.sizing import MEMORY_MIB_MIN, sizing_of
 
 STEP_S = 300

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from tests.fleet.objectives.visitors import DAY_S, DEFAULT, HOUR_S, STRICT, alert_s, false_alerts
 
-from loggos.fleet.objectives.goal import Goal
+from loggos.fleet.specs.goal import Goal
 
 SEEDS: Final = 10
 SITES: Final = ((0, 1), (0.01, 1), (0.01, 0), (0.03, 0), (0.1, 0), (1, 0), (100, 0))  # requests/s, and the nodes that probe

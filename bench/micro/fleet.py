@@ -23,14 +23,14 @@ from typing import Any, Final
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command
-from loggos.fleet.commands import Adopt, Apply, Offer, Report, Scale
 from loggos.fleet.controller.plan import FleetPlanner
+from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.node_loss import fit_without_each_node
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import NodeOffer, TaskState
-from loggos.fleet.workloads import Code, Kind, QueueSpec, Resources, Timing, WorkloadSpec
+from loggos.fleet.specs.workloads import Code, Kind, QueueSpec, Resources, Timing, WorkloadSpec
+from loggos.fleet.state.commands import Adopt, Apply, Offer, Report, Scale
+from loggos.fleet.state.table_rows import NodeOffer, TaskState
 
 SIZES: Final = ("3:200", "7:2000", "100:2000")
 REPLICAS: Final = 10

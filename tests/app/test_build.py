@@ -21,7 +21,7 @@ from loggos.coordination.zookeeper.cluster_info import members_text
 from loggos.node.config import NodeConfig
 from loggos.node.feature_levels import NO_LEVEL
 from loggos.node.membership.nodes import configured_nodes
-from loggos.operations.recovery import offline_registry
+from loggos.operations.restore.recovery import offline_registry
 from loggos.sim.environment.hosts import SimEnvironment
 from loggos.sim.scenarios.cluster import SimCluster
 from loggos.sim.scenarios.recorder import LogRecorder

@@ -12,10 +12,10 @@ import pytest
 
 from loggos.fleet.proxy.table import default_proxy
 from loggos.fleet.runner.settings import RunnerSettings
-from loggos.fleet.workloads import Kind, LabelConstraint
+from loggos.fleet.specs.workloads import Kind, LabelConstraint
 from loggos.host.processes import child_environment
 from loggos.node import ports
-from loggos.operations.workloads.uploads import upload_folder
+from loggos.operations.artifacts.uploads import upload_folder
 from tests.chaos.volumes import fill, small_volume
 from tests.fleet.agent.test_end_to_end import up
 from tests.fleet.running import DEADLINE_S, RunningFleet, service

@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState
 
 from loggos.host.processes import child_environment
-from loggos.operations import recovery
+from loggos.operations.restore import recovery
 from tests.chaos.agreement import wait_agreed
 from tests.chaos.load import client
 from tests.interop.cluster import Cluster, Node

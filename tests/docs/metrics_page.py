@@ -12,8 +12,8 @@ from loggos.files import metrics as files
 from loggos.node.metric_specs import MetricSpec
 from loggos.node.metrics import EVENT_METRICS, LATENCY_METRICS
 from loggos.node.node_metrics import DATA_PROCESS_METRICS, REPLICA_METRICS
-from loggos.operations.backup.drill_health import DATABASE_BACKUP_METRICS
 from loggos.operations.backup.schedule_health import BACKUP_METRICS
+from loggos.operations.offsite.drill_health import DATABASE_BACKUP_METRICS
 from loggos.operations.problems.metrics import PROBLEM_METRICS
 from loggos.operations.runtime.access import ACCESS_METRICS, DATA_ACCESS_METRICS
 from loggos.streams import metrics as streams

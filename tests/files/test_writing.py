@@ -3,7 +3,7 @@
 import asyncio
 
 from loggos.files.limits import JOIN_WAIT_MS
-from loggos.fleet.commands import AGENT
+from loggos.fleet.state.commands import AGENT
 from loggos.node.registrations.state_machine import Register
 from tests.files.simulation.kit import BLOCK, block_directory
 from tests.files.simulation.play import data, story

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
 from loggos.host.processes import child_environment, is_running
 from loggos.security.profile import load_profile
 from loggos.testing import Cluster, start_cluster

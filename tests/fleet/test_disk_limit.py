@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from loggos.fleet.api.workloads import Submit, WorkloadApi
-from loggos.fleet.workloads import Resources
+from loggos.fleet.specs.workloads import Resources
 from loggos.node.api import Call
 from loggos.security.grants import Principal
 from tests.fleet.machine import world

@@ -14,7 +14,7 @@ import pytest
 
 from loggos.base.errors import InputError
 from loggos.cli.job.submission import Reservation, code_reference, job_specs, portable_url, workload_name
-from loggos.fleet.validation import spec_problem
+from loggos.fleet.rules.validation import spec_problem
 from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet
 from tests.waiting import wait_for
 

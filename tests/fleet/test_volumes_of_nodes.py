@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from loggos.fleet.workloads import VolumeSpec
+from loggos.fleet.specs.workloads import VolumeSpec
 from tests.fleet.running import running_fleet, service
 from tests.waiting import wait_for
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.commands import Apply, Stop
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.table_rows import TaskState
+from loggos.fleet.state.commands import Apply, Stop
+from loggos.fleet.state.table_rows import TaskState
 from tests.fleet.machine.world import OFFER
 from tests.fleet.placement.test_placer import ScheduledWorld
 

@@ -21,8 +21,8 @@ from loggos.operations.monitor.context import NodeView
 from loggos.operations.monitor.duties import Assignment, Duty
 from loggos.operations.monitor.process import Monitor
 from loggos.operations.monitor.saved_settings import SavedSettings
-from loggos.operations.monitor.supervisor import TABLES_ZNODE
-from loggos.operations.recovery import recover
+from loggos.operations.restore.recovery import recover
+from loggos.operations.runtime.monitor_supervisor import TABLES_ZNODE
 from loggos.operations.settings import SettingRow, seal_setting, unseal_setting
 from loggos.security.profile import load_profile
 from loggos.security.sealing import has_former_key

@@ -15,7 +15,7 @@ from loggos.host.loop import run
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.disaster_recovery import RECOVERED_INCARNATION, write_recovered_state
 from loggos.node.registrations.state_machine import MEMBERS, ChangeNodes, NodeInfo
-from loggos.operations.recovery import RecoverySummary, offline_registry, recover, rejoin
+from loggos.operations.restore.recovery import RecoverySummary, offline_registry, recover, rejoin
 from loggos.storage import identity as identities
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 
 from loggos.base.state_machine import Command
-from loggos.operations.recovery import offline_registry
+from loggos.operations.restore.recovery import offline_registry
 from tests.release.test_row_encoding import subclasses
 
 

@@ -17,7 +17,7 @@ FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PURE_FOLDERS = (
     "consensus/", "sim/checkers/", "lib/charts/", "fleet/scheduler/", "fleet/placement/", "fleet/impact/",
-    "files/namespace/", "files/blocks/",
+    "fleet/specs/", "fleet/state/", "fleet/rules/", "fleet/machine/", "files/namespace/", "files/blocks/",
     "balance/types.py", "balance/policies/", "balance/filters/", "balance/guards/", "balance/balancer.py",
     "balance/supermarket.py", "planner/types.py", "planner/maths/", "planner/fit/", "planner/forecast/",
     "planner/plan/", "planner/advise/", "planner/report/",

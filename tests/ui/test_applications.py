@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from loggos.ui.applications.actions import RemoveApplication, RestartApplication, RevertApplication, StopApplication
 from tests.fleet.pebble import HAS_PEBBLE, HOST
 from tests.fleet.running import service

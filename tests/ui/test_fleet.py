@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from playwright.sync_api import expect
 
-from loggos.fleet.workloads import Autoscale, Kind, LabelConstraint, Signal
+from loggos.fleet.specs.workloads import Autoscale, Kind, LabelConstraint, Signal
 from loggos.ui.fleet.actions import Revert, Scale, StartRun, Stop
 from tests.fleet.running import service
 from tests.ui.browser import MARKUP

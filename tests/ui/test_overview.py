@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from loggos.fleet.history import forecasts, recorder
-from loggos.fleet.history.forecasts import DAY_S, KeptForecast, Peak
+from loggos.fleet.api import forecasts
+from loggos.fleet.api.forecasts import DAY_S, KeptForecast, Peak
+from loggos.fleet.history import recorder
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.history.store import HistoryStore
 from loggos.operations.capacity.usage import HOUR_S, read_usage

@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from loggos.fleet.proxy.table import default_proxy
-from loggos.fleet.workloads import Objective
+from loggos.fleet.specs.workloads import Objective
 from tests.fleet.running import DEADLINE_S, service
 from tests.ui.browser import MARKUP
 from tests.ui.test_applications import deploy

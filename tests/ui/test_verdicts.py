@@ -13,16 +13,16 @@ from msgspec.structs import replace
 
 from loggos.client.admin_api import AdminError
 from loggos.client.errors import ConnectError
+from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, ApplicationView, Details, Listing, ReleaseView, Status
 from loggos.fleet.history.api import CurrentUse, History
-from loggos.fleet.history.forecasts import PlanInputs
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.impact.inputs import Holdings, Member
-from loggos.fleet.measure.headroom import Headroom
-from loggos.fleet.objectives.goal import goal_of
 from loggos.fleet.objectives.standing import Counts, Standing, Standings
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.workloads import Objective
+from loggos.fleet.specs.goal import goal_of
+from loggos.fleet.specs.workloads import Objective
+from loggos.fleet.state.headroom import Headroom
 from loggos.operations.problems.kinds import problem
 from loggos.ui.cache import ReadCache
 from loggos.ui.capacity import what_if

@@ -20,43 +20,49 @@ from loggos.app.child_process import NodeChild
 from loggos.base.addresses import bracketed
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.account_sweeper import sweep_accounts
-from loggos.fleet.agent.addresses import Addresses, expand_variables
 from loggos.fleet.agent.agent import ZOOKEEPER, Agent
+from loggos.fleet.agent.calls import Routes
+from loggos.fleet.agent.config import API, fleet_section
 from loggos.fleet.agent.endpoints import Endpoints
 from loggos.fleet.agent.launch import LaunchStep
+from loggos.fleet.agent.managed_launch import complete_launch
 from loggos.fleet.agent.monitor import NodeMonitor
 from loggos.fleet.agent.offer import Capacity, disk_shortage, disk_size_mib, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.placer import Placer
 from loggos.fleet.agent.probes import NetworkProbe, Probe
 from loggos.fleet.agent.reconciler import Reconciler
 from loggos.fleet.agent.schedules import Schedules
-from loggos.fleet.api.calls import Routes
+from loggos.fleet.api.log_search import LogSearchApi
 from loggos.fleet.api.logs import LogApi
 from loggos.fleet.api.node_checks import NodeChecks
+from loggos.fleet.api.rotation import Rotations
 from loggos.fleet.api.server import FleetApiServer
 from loggos.fleet.api.sessions import SessionApi
 from loggos.fleet.api.workloads import WorkloadApi
 from loggos.fleet.code.toolchains import program_folders
-from loggos.fleet.config import API, fleet_section
-from loggos.fleet.logs.api import LogSearchApi
 from loggos.fleet.logs.node_logs import NodeLogs
+from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.managed.interface import Host
-from loggos.fleet.managed.launch import complete_launch
-from loggos.fleet.managed.rotation import Rotations
 from loggos.fleet.measure.api import MeasureApi
 from loggos.fleet.postgres.launch import DatabaseStep
 from loggos.fleet.redis.delivery import keep_instances_informed
+from loggos.fleet.relay.addresses import Addresses, expand_variables
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Runner
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.secrets.credentials import TaskCredentials
 from loggos.fleet.secrets.store import SecretStore
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import NodeOffer
+from loggos.fleet.state.table_rows import NodeOffer
 from loggos.fleet.volumes.api import VolumeApi
 from loggos.fleet.volumes.node_volumes import NodeVolumes
 from loggos.node.config import is_loopback
 from loggos.node.registrations.state_machine import Address
+from loggos.operations.artifacts.archive_rights import ArchiveRights
+from loggos.operations.artifacts.artifact_exchange import ArtifactExchange
+from loggos.operations.artifacts.code_api import CodeApi
+from loggos.operations.artifacts.code_launch import CodeStep, keep_removing_caches
+from loggos.operations.artifacts.code_store import CodeStore
+from loggos.operations.artifacts.image_api import ImageApi, ImageStep
 from loggos.operations.certificates.api import CertificateApi
 from loggos.operations.certificates.delivery import CertificateDelivery
 from loggos.operations.databases.activity import StatementsApi
@@ -68,15 +74,9 @@ from loggos.operations.databases.upgrade_api import UpgradeApi
 from loggos.operations.databases.znodes import read_znode
 from loggos.operations.logs.archive import TopicArchive
 from loggos.operations.logs.shipper import LogShipper
-from loggos.operations.workloads.archive_rights import ArchiveRights
-from loggos.operations.workloads.artifact_exchange import ArtifactExchange
 from loggos.operations.workloads.bucket_launch import BucketStep
-from loggos.operations.workloads.code_api import CodeApi
-from loggos.operations.workloads.code_launch import CodeStep, keep_removing_caches
-from loggos.operations.workloads.code_store import CodeStore
 from loggos.operations.workloads.destruction import Destroyer
 from loggos.operations.workloads.history import history_components
-from loggos.operations.workloads.image_api import ImageApi, ImageStep
 from loggos.operations.workloads.measure_host import MeasureHost
 from loggos.operations.workloads.removal_api import RemovalApi
 from loggos.operations.workloads.renewal import TaskRenewal

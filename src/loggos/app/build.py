@@ -23,17 +23,17 @@ from loggos.node.membership.saved_members_store import record_store
 from loggos.node.registrations.data_directory import DATA_PROCESS
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.startup import ClusterMember, MemberComponents
-from loggos.operations.backup.node_service import BackupsNodeService
 from loggos.operations.erasure.service import ErasureService
 from loggos.operations.members.drain import PlacementService
 from loggos.operations.members.maintenance import MaintenanceOperations
 from loggos.operations.members.registrations import MembersNodeService
-from loggos.operations.problems.node_service import ProblemsNodeService
 from loggos.operations.runtime.access import secure_process
+from loggos.operations.runtime.backups_service import BackupsNodeService
+from loggos.operations.runtime.problems_service import ProblemsNodeService
 from loggos.operations.runtime.running_node import RunningNode
 from loggos.operations.runtime.security_service import SecurityNodeService
-from loggos.operations.runtime.service import ServiceContext
 from loggos.operations.runtime.settings_service import SettingsNodeService
+from loggos.operations.service import ServiceContext
 from loggos.security.state_machine import UsersStateMachine
 
 

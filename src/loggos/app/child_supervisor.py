@@ -34,7 +34,7 @@ from loggos.node.remote.server import LogServer
 from loggos.node.replica import Replica
 from loggos.operations.backup.state_machine import BACKUPS
 from loggos.operations.members.registrations import MembersNodeService
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.operations.settings import SETTINGS
 from loggos.security.state_machine import USERS
 

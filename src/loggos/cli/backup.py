@@ -40,8 +40,8 @@ from loggos.operations.backup.manifest import Manifest
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.outcome import Outcome
 from loggos.operations.backup.schedule import REASON_CHARS_MAX
-from loggos.operations.backup.schedule_client import location_of
 from loggos.operations.backup.verify_and_prune import Verifier
+from loggos.operations.scheduled_backups.client import location_of
 from loggos.security.grants import Principal
 from loggos.security.node_directory import own_node_directory
 
@@ -296,7 +296,7 @@ def _restore_whole(source: RestoreSource, config: Path | None, data: Path | None
     from loggos.cli.node_flags import without_none
     from loggos.local.security import create_secrets
     from loggos.node.config import load
-    from loggos.operations.backup.restore import check_target
+    from loggos.operations.restore.from_backup import check_target
 
     with working() as progress:
         work = source.open(progress)
@@ -333,7 +333,7 @@ def _local_configs(data: Path, nodes: int, is_secured: bool, consensus: str) -> 
     """
     from loggos.local.cluster_options import UpOptions, node_configs
     from loggos.node.config import Ports
-    from loggos.operations.backup.restore import check_empty
+    from loggos.operations.restore.from_backup import check_empty
     from loggos.storage import identity
 
     configs = node_configs(UpOptions(nodes, secure=is_secured, consensus=consensus), data.resolve(), [Ports(0, 0, 0)] * nodes)

@@ -24,11 +24,11 @@ from loggos.cli.framework import JsonOption
 from loggos.cli.passphrase import PassphraseFileOption, open_repository
 from loggos.cli.tables import show
 from loggos.client.admin_api import AdminClient, AdminError
-from loggos.operations.backup.drill_health import Protection, failure_remedy, protections
 from loggos.operations.backup.drills import Drill
-from loggos.operations.backup.schedule_client import ScheduleClient, location_of
 from loggos.operations.backup.verify_and_prune import Progress
+from loggos.operations.offsite.drill_health import Protection, failure_remedy, protections
 from loggos.operations.offsite.status import read_losses
+from loggos.operations.scheduled_backups.client import ScheduleClient, location_of
 
 
 def drill(

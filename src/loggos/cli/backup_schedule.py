@@ -20,10 +20,10 @@ from loggos.cli.framework import CommandGroup, JsonOption, command_group
 from loggos.cli.options import PERIOD_MS, as_typed
 from loggos.cli.passphrase import EncryptOption, PassphraseFileOption, schedule_passphrase
 from loggos.operations.backup.schedule import HOUR_MS, Access, Schedule, Status, Step
-from loggos.operations.backup.schedule_client import ScheduleClient, location_of
 from loggos.operations.backup.schedule_folder import mark_folder
 from loggos.operations.backup.schedule_health import failed_checks, summarize
 from loggos.operations.backup.store import gather_options
+from loggos.operations.scheduled_backups.client import ScheduleClient, location_of
 from loggos.operations.settings import VALUE_BYTES_MAX
 
 NIGHTLY: Final = "0 2 * * *"

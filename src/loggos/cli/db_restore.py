@@ -26,8 +26,8 @@ from loggos.cli.moments import parse_moment
 from loggos.cli.options import confirm
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Submission
-from loggos.fleet.postgres.archive_status import FLUSH_S, utc_text
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.managed.archive_status import FLUSH_S, utc_text
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.operations.workloads.logs import read_logs
 
 # The lines in which a recovery logs its progress.

@@ -135,7 +135,7 @@ def _restore_founder(
 ) -> None:
     """Write a backup's data, and set the machine up. A secrets directory that is in its place keeps its CA."""
     from loggos.cli.backup_output import working
-    from loggos.operations.backup.restore import check_empty
+    from loggos.operations.restore.from_backup import check_empty
 
     check_empty(files.data)
     secrets = SecretsDirectory(files.secrets)

@@ -8,7 +8,7 @@ from typing import Any
 
 from loggos.base.errors import ConfigError
 from loggos.cli.options import is_confirmed
-from loggos.operations.recovery import RecoverySummary, recover, rejoin
+from loggos.operations.restore.recovery import RecoverySummary, recover, rejoin
 
 PARTITIONS_SHOWN = 10
 REJOIN = (

@@ -15,8 +15,8 @@ from loggos.cli.passphrase import open_repository
 from loggos.operations.backup.messages import BackupError
 
 if TYPE_CHECKING:
-    from loggos.operations.backup.restore import Restore
     from loggos.operations.backup.verify_and_prune import Progress
+    from loggos.operations.restore.from_backup import Restore
 
 _NAMES_SHOWN: Final = 5
 
@@ -41,10 +41,10 @@ class RestoreSource:
 
     def open(self, progress: Progress) -> Restore:
         """Read the backup's manifest, and return its restore. Raises BackupError and ConfigError."""
-        from loggos.operations.backup.resealing import saved_keys
-        from loggos.operations.backup.restore import Restore
         from loggos.operations.backup.tail import is_interim
         from loggos.operations.offsite.archives import latest_backup
+        from loggos.operations.restore.from_backup import Restore
+        from loggos.operations.restore.resealing import saved_keys
 
         keys = saved_keys(self.saved_secrets) if self.saved_secrets is not None else []
         repository = open_repository(self.url, self.passphrase_file)

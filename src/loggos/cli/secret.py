@@ -23,10 +23,10 @@ from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption, YesOption, command_group
 from loggos.cli.options import confirm
 from loggos.cli.tables import show
-from loggos.fleet.applications import prefix_of
 from loggos.fleet.fleet_file.application import DERIVED_CHARS_MAX, parse_application_name
 from loggos.fleet.removal.views import Inventory, Item
-from loggos.fleet.secrets.variables import as_variable, is_variable
+from loggos.fleet.rules.secret_variables import as_variable, is_variable
+from loggos.fleet.state.applications import prefix_of
 from loggos.security.sealing import VALUE_BYTES_MAX, Protection
 
 ENV_FILE_BYTES_MAX: Final = 256 << 10  # all of its values go into one entry of the log

@@ -42,8 +42,8 @@ def end_runner(config: NodeConfig, *, grace_ms: int = GRACE_MS, is_removed: bool
     """End the tasks and the runner of a node that has exited, and wait for that. With `is_removed`, delete their files."""
     if "fleet" not in config.services:
         return
-    from loggos.fleet.commands import AGENT
     from loggos.fleet.runner.client import shut_down_runner
+    from loggos.fleet.state.commands import AGENT
     from loggos.host.child import kill_previous, lock_holders
 
     agent = os.path.join(config.data, AGENT)

@@ -12,7 +12,7 @@ from typing import Final
 
 from loggos.base.errors import ConfigError, LoggosError
 from loggos.base.users import process_user
-from loggos.fleet.config import fleet_section
+from loggos.fleet.agent.config import fleet_section
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.fleet.runner.interface import RunnerStartError
 from loggos.fleet.runner.layout import Layout

@@ -145,7 +145,7 @@ class ClusterSupervisor:
         check_no_unfinished_restore([path.name for path in self.data.glob("node*/*")])
         check_no_unused_import(self.data)
         if self.options.rehearsal:
-            from loggos.operations.backup.local_rehearsal import ensure_rehearsal
+            from loggos.operations.restore.local_rehearsal import ensure_rehearsal
 
             ensure_rehearsal(Path(self.children[0].config.data))
         make_data_directory(self.data)

@@ -44,7 +44,7 @@ from loggos.node.membership.saved_members_store import record_store
 from loggos.node.origin_check import OriginCheck
 from loggos.node.startup import check_data_directory
 from loggos.operations.migration.import_record import FIRST_LOCAL_NODE, check_no_unused_import, is_first_start_after_import
-from loggos.operations.monitor.supervisor import MonitorSupervisor
+from loggos.operations.runtime.monitor_supervisor import MonitorSupervisor
 from loggos.ui.settings import reachable_host, settings_of
 from loggos.ui.supervisor import ConsoleSupervisor
 

@@ -14,12 +14,12 @@ from loggos.client.admin_api import AdminClient, AdminError
 from loggos.client.errors import ConnectError, OutcomeUnknown
 from loggos.client.fleet.api import FleetClient
 from loggos.client.membership import Member
+from loggos.fleet.agent.config import fleet_section
 from loggos.fleet.api.views import Details, Logs, NodeDetails, Submission
-from loggos.fleet.bounds import AMOUNT_MAX
-from loggos.fleet.config import fleet_section
 from loggos.fleet.fleet_file.values import parse_constraint
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.workloads import TRIAL, Kind, WorkloadSpec
+from loggos.fleet.specs.bounds import AMOUNT_MAX
+from loggos.fleet.specs.workloads import TRIAL, Kind, WorkloadSpec
 from loggos.local.installation import StartError
 from loggos.local.systemctl import JOURNAL
 from loggos.node.config import NodeConfig

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.config import FleetConfig, fleet_section
+from loggos.fleet.agent.config import FleetConfig, fleet_section
 from loggos.local.ownership import NODE_USER
 from loggos.local.systemctl import NODE, PREPARE, RUNNER
 from loggos.node.config import NodeConfig

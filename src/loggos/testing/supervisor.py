@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from loggos.base.engine_names import ENGINE_NAMES, PAXOS
 from loggos.base.errors import ConfigError, LoggosError
-from loggos.fleet.commands import AGENT
+from loggos.fleet.state.commands import AGENT
 from loggos.host.disk import SystemCalls
 from loggos.host.environment import FailureHandler, HostEnvironment
 from loggos.local.child_node import ChildNode

@@ -7,10 +7,10 @@ import pytest
 
 from loggos.balance.proxy.https import Certificates, HttpsGate
 from loggos.balance.proxy.meter import Meter
-from loggos.fleet.objectives.goal import Goal
 from loggos.fleet.objectives.probes import probe
 from loggos.fleet.objectives.standing import Counts
-from loggos.fleet.workloads import ProxyTls
+from loggos.fleet.specs.goal import Goal
+from loggos.fleet.specs.workloads import ProxyTls
 from loggos.protocols.service_watch import HANGING_S, Outcomes, Replica, ServiceListing
 from tests.balance.proxy.rig import GET, OK, with_proxy
 from tests.balance.proxy.test_https import self_signed

@@ -6,10 +6,10 @@ import pytest
 
 from loggos.base.errors import InputError
 from loggos.fleet.agent.reports import recorded_report
-from loggos.fleet.commands import Report
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.table_rows import Task
-from loggos.fleet.uses import expand, variable_prefix
+from loggos.fleet.specs.uses import expand, variable_prefix
+from loggos.fleet.state.commands import Report
+from loggos.fleet.state.table_rows import Task
 
 
 def web(line):

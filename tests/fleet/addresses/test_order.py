@@ -6,10 +6,10 @@ from msgspec.structs import replace
 from loggos.base.events import NodeMaintenanceChanged
 from loggos.fleet.api.diagnosis import diagnose
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.applications import Deploy, StopApplication
-from loggos.fleet.commands import Apply, Stop
-from loggos.fleet.dependencies import is_coming_up
-from loggos.fleet.table_rows import Condition, TaskState
+from loggos.fleet.rules.dependencies import is_coming_up
+from loggos.fleet.state.applications import Deploy, StopApplication
+from loggos.fleet.state.commands import Apply, Stop
+from loggos.fleet.state.table_rows import Condition, TaskState
 from tests.fleet.machine.test_releases import Shop, shop
 from tests.fleet.machine.world import WALL_MS, World, batch, service
 

@@ -14,12 +14,12 @@ import pytest
 
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.interface import Launch
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from loggos.host.child import lock_holders
 from loggos.host.environment import HostEnvironment
 from loggos.host.processes import child_environment
 from loggos.node.disaster_recovery import read_state
-from loggos.operations.recovery import offline_registry
+from loggos.operations.restore.recovery import offline_registry
 from loggos.security.state_machine import USERS
 from loggos.streams.state_machine import STREAMS
 from tests.fleet.running import DEADLINE_S, RunningFleet, is_alive, running_fleet, service

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 from loggos.fleet.agent.agent import Agent
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.reconciler import Reconciler
-from loggos.fleet.commands import Stop
 from loggos.fleet.runner.interface import LastExit, RunnerStatus, RunnerUnavailableError, TaskStatus
-from loggos.fleet.table_rows import Cause, TaskState
+from loggos.fleet.state.commands import Stop
+from loggos.fleet.state.table_rows import Cause, TaskState
 from tests.fleet.machine.world import World, batch
 
 

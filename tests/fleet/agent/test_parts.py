@@ -7,10 +7,10 @@ import pytest
 
 from loggos.app.services.registry import sections
 from loggos.base.errors import ConfigError
+from loggos.fleet.agent.config import FleetConfig
 from loggos.fleet.agent.offer import Capacity, disk_shortage, machine_capacity, node_offer, own_membership
 from loggos.fleet.agent.probes import Check, NetworkProbe
 from loggos.fleet.agent.reports import REPORT_BURST, REPORT_INTERVAL_S, ReportBudget
-from loggos.fleet.config import FleetConfig
 from loggos.node.config import from_dict
 
 NODE = {"id": 2, "data": "/d", "voters": {"2": "127.0.0.1:2185"}, "place": {"zone": "west"}}

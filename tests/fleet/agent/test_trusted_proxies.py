@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from loggos.fleet.agent.trusted_proxies import LOOKUP_AGE_S, TrustedProxies, needs_list, trust_variables
 from loggos.fleet.fleet_file.workload import default_spec
 from loggos.fleet.runner.containers import with_image_variables
-from loggos.fleet.workloads import Image, SecretRef
+from loggos.fleet.specs.workloads import Image, SecretRef
 
 NAME = "FORWARDED_ALLOW_IPS"
 WEB = replace(default_spec("web"), routes=("web.test",))

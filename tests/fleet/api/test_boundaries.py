@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.proxy.table import default_proxy
-from loggos.fleet.workloads import SecretRef
+from loggos.fleet.specs.workloads import SecretRef
 from tests.fleet.api.test_rights import add_user, refusal
 from tests.fleet.running import running_fleet, service
 

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.client.grants import make_grants
+from loggos.fleet.agent.calls import FleetRight
 from loggos.fleet.api.admission import require_rights
-from loggos.fleet.api.calls import FleetRight
-from loggos.fleet.applications import Deploy
-from loggos.fleet.logs.api import SearchLogs
+from loggos.fleet.api.log_search import SearchLogs
+from loggos.fleet.state.applications import Deploy
 from loggos.node.api import ApiError, Route
 from loggos.security.denials import ask_for_grant, kafka_advice, with_names
 from loggos.security.grants import Principal

@@ -9,7 +9,8 @@ from loggos.fleet.api.status import details_of, status_of
 from loggos.fleet.api.views import Finding
 from loggos.fleet.api.workload_rows import WorkloadRows
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.table_rows import (
+from loggos.fleet.specs.workloads import Kind, Postgres, WorkloadSpec
+from loggos.fleet.state.table_rows import (
     Cause,
     Change,
     Exit,
@@ -23,7 +24,6 @@ from loggos.fleet.table_rows import (
     TaskState,
     Workload,
 )
-from loggos.fleet.workloads import Kind, Postgres, WorkloadSpec
 
 NOW_MS = 1_800_000_000_000
 SERVICE = WorkloadSpec("api", Kind.SERVICE, ("serve",), default_resources(), default_timing(), count=1, ready="/health")

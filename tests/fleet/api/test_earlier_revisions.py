@@ -1,8 +1,8 @@
 """Which of a workload's stored revisions the API goes back to."""
 
-from loggos.fleet.commands import SetSecret, Stop
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.workloads import SecretRef
+from loggos.fleet.specs.workloads import SecretRef
+from loggos.fleet.state.commands import SetSecret, Stop
 from tests.fleet.api.test_lent_rights import call, submitter
 from tests.fleet.machine.world import World, service
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from loggos.fleet.api.calls import FleetRight
+from loggos.fleet.agent.calls import FleetRight
 from loggos.fleet.api.server import CALLS_MAX, FleetApiServer
 from loggos.node.api import Arguments, Route
 from loggos.node.config import Ports

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from loggos.fleet.api.workloads import WorkloadApi
-from loggos.fleet.commands import Apply, SetSecret, StartRun
-from loggos.fleet.workloads import SecretRef
+from loggos.fleet.specs.workloads import SecretRef
+from loggos.fleet.state.commands import Apply, SetSecret, StartRun
 from loggos.node.api import ApiError, Call
 from loggos.security.credentials import Credential, hash_secret
 from loggos.security.grants import Grant, Operation, Principal, ResourceType

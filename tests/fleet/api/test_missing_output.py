@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from loggos.fleet.api.logs import STREAMS, LogApi, ReadLogs
 from loggos.fleet.api.views import LogCursor
 from loggos.fleet.runner.logs import LogWriter, read_log
-from loggos.fleet.table_rows import Cause, Run, RunState, Task, TaskState
+from loggos.fleet.state.table_rows import Cause, Run, RunState, Task, TaskState
 from loggos.node.api import Call
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, RUNNING, ended, rows
 from tests.fleet.api.test_lent_rights import submitter

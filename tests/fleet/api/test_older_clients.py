@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from loggos.fleet.api.older_clients import for_older_client
 from loggos.fleet.api.views import NodeDetails
-from loggos.fleet.table_rows import FleetNode, Revision
-from loggos.fleet.workloads import Autoscale, Objective, Signal
+from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
+from loggos.fleet.state.table_rows import FleetNode, Revision
 from tests.fleet.machine.world import OFFER, service
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from loggos.fleet.agent.messages import AgentMessages, AgentUnreachableError
 from loggos.fleet.api.logs import ENDED_OUTPUT_WAIT_MS, LogApi, ReadLogs
-from loggos.fleet.table_rows import Cause, Run, RunState
-from loggos.fleet.workloads import SecretRef
+from loggos.fleet.specs.workloads import SecretRef
+from loggos.fleet.state.table_rows import Cause, Run, RunState
 from loggos.node.api import Call
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, ended, rows
 from tests.fleet.api.test_lent_rights import call, submitter

@@ -8,12 +8,12 @@ from collections.abc import Collection
 import numpy as np
 from msgspec.structs import replace
 
-from loggos.fleet.history.forecasts import DAY_S, KeptForecast, PlanInputs
+from loggos.fleet.api.forecasts import DAY_S, KeptForecast, PlanInputs
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import FleetNode, NodeOffer, Revision, Task, TaskState
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.workloads import Autoscale, Signal
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Revision, Task, TaskState
 from loggos.operations.capacity.usage import Usage
 from tests.fleet.running import service
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from loggos.fleet.history.forecasts import FILE, KeptForecast, Peak
+from loggos.fleet.api.forecasts import FILE, KeptForecast, Peak
 from loggos.fleet.history.series import Key
 from loggos.operations.capacity.usage import read_usage
 from tests.fleet.running import RunningFleet, service

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.history.forecasts import DAY_S, PlanInputs
+from loggos.fleet.api.forecasts import DAY_S, PlanInputs
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.parts import PART, read_parts
 from loggos.fleet.history.series import Key

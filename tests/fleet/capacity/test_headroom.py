@@ -7,13 +7,13 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.api.calls import FleetRight
+from loggos.fleet.agent.calls import FleetRight
 from loggos.fleet.history.api import History
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.measure.estimate_api import HeadroomApi, OfService
-from loggos.fleet.measure.headroom import ROUTE, Headroom
-from loggos.fleet.measure.results import Measurement
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.workloads import Autoscale, Signal
+from loggos.fleet.state.headroom import ROUTE, Headroom
+from loggos.fleet.state.measurements import Measurement
 from loggos.node.api import ApiError, Call, Route
 from loggos.operations.capacity.growth import Growth
 from loggos.operations.capacity.headroom import headrooms

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from loggos.fleet.history.forecasts import DAY_S
+from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.history.recorder import FILE
 from loggos.fleet.history.series import Key, Sample
 from loggos.fleet.history.store import HistoryStore
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.workloads import Autoscale, Signal
 from loggos.operations.capacity.usage import HOUR_S, read_usage
 from tests.fleet.running import running_fleet, service
 from tests.waiting import wait_for

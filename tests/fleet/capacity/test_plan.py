@@ -8,11 +8,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from loggos.fleet.history.forecasts import DAY_S, FORECASTS_MAX, PEAKS_MAX, Keep, KeptForecast, Peak, add_to_file, thinned
+from loggos.fleet.api.forecasts import DAY_S, FORECASTS_MAX, PEAKS_MAX, Keep, KeptForecast, Peak, add_to_file, thinned
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.series import Key
 from loggos.fleet.impact.inputs import Holdings, Member
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.workloads import Autoscale, Signal
 from loggos.operations.capacity.costs import request_cost
 from loggos.operations.capacity.needs import Need, need_of
 from loggos.operations.capacity.plan import make_plan

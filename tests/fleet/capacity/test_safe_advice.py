@@ -16,9 +16,9 @@ from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.history.merge import Point
 from loggos.fleet.history.sampler import Readings, Sampler
 from loggos.fleet.history.series import Key
+from loggos.fleet.rules.validation import spec_problem
 from loggos.fleet.runner.interface import Usage
-from loggos.fleet.table_rows import FleetNode, NodeOffer, Task, TaskState
-from loggos.fleet.validation import spec_problem
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Task, TaskState
 from loggos.operations.capacity.sizing import Setting, sizing_of
 from loggos.operations.capacity.sizing_history import code_since_s
 from loggos.operations.checks.limits import leak_problem

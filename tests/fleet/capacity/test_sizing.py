@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from loggos.fleet.history.api import CurrentUse
 from loggos.fleet.history.merge import MergedHistory, Point
 from loggos.fleet.history.series import Key, NearLimit, Page, Row, Step
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from loggos.operations.capacity.sizing import sizing_of
 from loggos.operations.capacity.usage import read_sizing
 from loggos.operations.checks.limits import limit_problems

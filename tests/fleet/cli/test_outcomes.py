@@ -9,7 +9,7 @@ from loggos.cli.exit_codes import CommandError
 from loggos.cli.fleet.run import follow_run, stopped_on_interrupt
 from loggos.fleet.api.status import details_of
 from loggos.fleet.api.views import LogCursor, Logs, Output
-from loggos.fleet.table_rows import Cause, Run, RunState
+from loggos.fleet.state.table_rows import Cause, Run, RunState
 from tests.fleet.api.test_diagnosis import BATCH, NOW_MS, ended, rows
 
 

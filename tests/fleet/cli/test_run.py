@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from tests.fleet.running import DEADLINE_S, service
 from tests.waiting import wait_for
 

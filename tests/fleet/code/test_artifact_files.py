@@ -17,8 +17,8 @@ from loggos.fleet.code.inputs import CHUNK_BYTES, build_inputs
 from loggos.fleet.code.request import Request
 from loggos.fleet.code.trees import make_movable, pack_tree, regular_files, unpack_tree
 from loggos.fleet.fleet_file.reader import read_fleet_file
-from loggos.fleet.workloads import SecretRef
-from loggos.operations.workloads.code_launch import variable_versions
+from loggos.fleet.specs.workloads import SecretRef
+from loggos.operations.artifacts.code_launch import variable_versions
 from tests.fleet.code.projects import write_files
 from tests.fleet.running import service
 

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from loggos.base.errors import InputError
 from loggos.fleet.agent.serving_revisions import ASSETS_MS, asset_keys, asset_options, serving_revisions
-from loggos.fleet.applications import Deploy, RevertApplication
 from loggos.fleet.code.assets import carry_assets
 from loggos.fleet.fleet_file.reader import parse_fleet_file
+from loggos.fleet.state.applications import Deploy, RevertApplication
 from loggos.protocols.assets import is_hashed, may_be_hashed
 from tests.fleet.code.projects import write_files
 from tests.fleet.machine.test_releases import Shop, shop

@@ -7,7 +7,7 @@ import pytest
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
-from loggos.fleet.workloads import SecretRef
+from loggos.fleet.specs.workloads import SecretRef
 
 APP = '[application]\nname = "shop"\n'
 WEB = '[service.web]\ncommand = "serve"\n'

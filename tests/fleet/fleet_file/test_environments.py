@@ -10,7 +10,7 @@ from loggos.cli.fleet.variants import read_chosen, without_shared_tables
 from loggos.fleet.fleet_file.identity import project_of
 from loggos.fleet.fleet_file.overrides import Choice, branch_label
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.validation import spec_problem
+from loggos.fleet.rules.validation import spec_problem
 
 SHOP = """\
 [application]

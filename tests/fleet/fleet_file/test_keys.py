@@ -15,8 +15,8 @@ from loggos.fleet.fleet_file.levels import LATER_FIELDS, needed_level
 from loggos.fleet.fleet_file.reader import parse_fleet_file, read_fleet_file
 from loggos.fleet.fleet_file.workload import default_spec
 from loggos.fleet.managed.registry import WITH_TABLES
-from loggos.fleet.spec_levels import LEVEL_5_FIELDS
-from loggos.fleet.workloads import Session, WorkloadSpec
+from loggos.fleet.specs.levels import LEVEL_5_FIELDS
+from loggos.fleet.specs.workloads import Session, WorkloadSpec
 
 KEYS = [*COMMON_KEYS, *(key for each in WITH_TABLES for key in each.table_part().KEYS.values())]
 INTERNAL = {"name", "kind", "inherits_secrets", "postgres.restore_from", "postgres.restore_ms"}  # which no key sets

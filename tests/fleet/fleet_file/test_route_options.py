@@ -12,8 +12,8 @@ from loggos.fleet.export.differences import differences as not_exported
 from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.fleet_file.overrides import Choice
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.validation import spec_problem
-from loggos.fleet.workloads import Rate
+from loggos.fleet.rules.validation import spec_problem
+from loggos.fleet.specs.workloads import Rate
 
 OTHER = '\n[service.api]\ncommand = "x"\n'
 STAGED = 'redirect_from = "www.a.org"\nsticky = true\nenv.URL = "https://www.a.org"\n[env.test]\nhost = "t.org"\n'

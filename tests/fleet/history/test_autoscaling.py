@@ -5,10 +5,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.autoscaling import Demand, Measurements, ScalingWindow, demand_of
+from loggos.fleet.autoscaling.decisions import Demand, Measurements, ScalingWindow, demand_of
 from loggos.fleet.history.series import Key, Sample
-from loggos.fleet.table_rows import RolloutState, Task, TaskState, Workload
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.workloads import Autoscale, Signal
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, Workload
 
 CPU = Autoscale(Signal.CPU, 500, 1, 10)
 

@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import msgspec
 
-from loggos.fleet.agent.autoscaler import LASTING_S, Autoscaler
 from loggos.fleet.agent.holds import HOLDS
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.workloads import WorkloadApi
+from loggos.fleet.autoscaling.autoscaler import LASTING_S, Autoscaler
 from loggos.fleet.history.recorder import SAMPLE
 from loggos.fleet.history.series import Key, Sample
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.workloads import Autoscale, Signal
 from loggos.node.api import Call
 from loggos.security.access import Client
 from loggos.security.grants import Grant, Operation, Principal, ResourceType

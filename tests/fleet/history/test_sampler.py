@@ -10,7 +10,7 @@ from loggos.fleet.history.recorder import read_host
 from loggos.fleet.history.sampler import Reading, Readings, Sampler
 from loggos.fleet.history.series import TEMPORARY, Key
 from loggos.fleet.runner.interface import Usage
-from loggos.fleet.table_rows import Task, TaskState
+from loggos.fleet.state.table_rows import Task, TaskState
 from loggos.node.metrics import Metric
 from loggos.operations.workloads.history import OFFLINE_PARTITIONS, SERIES, reading_of
 from loggos.protocols.service_watch import Traffic

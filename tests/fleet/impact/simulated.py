@@ -12,13 +12,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.commands import Apply
 from loggos.fleet.impact.engine import what_if
 from loggos.fleet.impact.inputs import ClusterState, NodeSize, Scenario
 from loggos.fleet.impact.results import FAILURES
 from loggos.fleet.placement.node_loss import fit_without_each_node
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.workloads import LabelConstraint, Resources, VolumeSpec
+from loggos.fleet.specs.workloads import LabelConstraint, Resources, VolumeSpec
+from loggos.fleet.state.commands import Apply
 from loggos.node.registrations.state_machine import SetMaintenance
 from loggos.operations.members.holdings import survey_holdings
 from loggos.protocols.kafka.errors import Code

@@ -13,11 +13,11 @@ from loggos.fleet.impact.cluster import STORES_NEEDED
 from loggos.fleet.impact.engine import answer, each_loss, what_if
 from loggos.fleet.impact.inputs import ClusterState, Copies, Holdings, Member, Miss, NodeSize, Scenario, Use
 from loggos.fleet.impact.release import masked, release_fit
-from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import FleetNode, NodeOffer, Revision, Task, TaskState, Volume, VolumeState
-from loggos.fleet.workloads import Autoscale, Postgres, Signal, VolumeSpec
+from loggos.fleet.specs.workloads import Autoscale, Postgres, Signal, VolumeSpec
+from loggos.fleet.state.headroom import Headroom
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Revision, Task, TaskState, Volume, VolumeState
 from loggos.operations.capacity import report
 from loggos.operations.capacity.changes import contradictions
 from loggos.operations.capacity.plan import make_plan

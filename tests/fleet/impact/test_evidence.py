@@ -8,8 +8,8 @@ from loggos.fleet.history.series import Key
 from loggos.fleet.impact.engine import answer, what_if
 from loggos.fleet.impact.inputs import NodeSize, Scenario, Use
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.table_rows import Revision, Task, TaskState
-from loggos.fleet.workloads import Autoscale, Kind, LabelConstraint, Signal, VolumeSpec
+from loggos.fleet.specs.workloads import Autoscale, Kind, LabelConstraint, Signal, VolumeSpec
+from loggos.fleet.state.table_rows import Revision, Task, TaskState
 from loggos.operations.capacity.state import state_of
 from tests.fleet.capacity import months
 from tests.fleet.impact.test_engine import DB, WEB, cluster, fates, measured, printed, sized

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.applications import ChangeSecrets, Deploy, RevertApplication
-from loggos.fleet.bounds import RELEASES_KEPT
 from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
 from loggos.fleet.removal.losses import losses
-from loggos.fleet.validation import spec_problem
-from loggos.fleet.workloads import LogRetention
+from loggos.fleet.rules.validation import spec_problem
+from loggos.fleet.specs.bounds import RELEASES_KEPT
+from loggos.fleet.specs.workloads import LogRetention
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication
 from tests.fleet.machine.world import batch
 from tests.fleet.removal.test_rules import DATABASE, SETTLE, WEB, shop
 

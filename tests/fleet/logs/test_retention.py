@@ -16,7 +16,7 @@ from loggos.fleet.runner.log_capture import BURST_BYTES, Capture, FloodGate
 from loggos.fleet.runner.log_limits import equal_share
 from loggos.fleet.runner.log_store import LogStore
 from loggos.fleet.runner.logs import SEGMENT_BYTES, read_log
-from loggos.fleet.workloads import LogRetention
+from loggos.fleet.specs.workloads import LogRetention
 from tests.fleet.logs.stores import T0, WEEK_MS, Node
 from tests.waiting import wait_for
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.client.grants import make_grants
-from loggos.fleet.applications import Deploy
-from loggos.fleet.logs.api import LogSearchApi
+from loggos.fleet.api.log_search import LogSearchApi
+from loggos.fleet.state.applications import Deploy
 from loggos.node.api import ApiError, Call
 from loggos.security.grants import Principal
 from tests.fleet.machine.world import World, service

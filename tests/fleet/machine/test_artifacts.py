@@ -4,14 +4,14 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.api.application_status import release_view
-from loggos.fleet.applications import Deploy, StopApplication
-from loggos.fleet.bounds import RELEASES_KEPT
-from loggos.fleet.code.artifacts import ClaimArtifact, PublishArtifact, pinned_code, pinned_variables, with_last_rebuild
 from loggos.fleet.code.request import BUILD, ENVIRONMENT
-from loggos.fleet.commands import Report
-from loggos.fleet.table_rows import Cause, Exit, TaskState
-from loggos.fleet.workloads import Code
-from loggos.operations.workloads.code_store import needed_archives
+from loggos.fleet.specs.bounds import RELEASES_KEPT
+from loggos.fleet.specs.workloads import Code
+from loggos.fleet.state.applications import Deploy, StopApplication
+from loggos.fleet.state.artifacts import ClaimArtifact, PublishArtifact, pinned_code, pinned_variables, with_last_rebuild
+from loggos.fleet.state.commands import Report
+from loggos.fleet.state.table_rows import Cause, Exit, TaskState
+from loggos.operations.artifacts.code_store import needed_archives
 from tests.fleet.machine.world import World, batch, service
 
 ONE, TWO, INPUTS = "1" * 64, "2" * 64, "f" * 64

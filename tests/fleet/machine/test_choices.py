@@ -10,14 +10,14 @@ from loggos.fleet.api.choices import with_choices
 from loggos.fleet.api.diagnosis import diagnose
 from loggos.fleet.api.views import Applied
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
-from loggos.fleet.bounds import RELEASES_KEPT
 from loggos.fleet.choices.listings import page_listings
-from loggos.fleet.choices.rows import ALL_PAGES_BYTES_MAX, PAGE_BYTES_MAX, Pages, Resume, SetMaintenance, StartApplication
 from loggos.fleet.choices.rules import choices_of
-from loggos.fleet.commands import Apply, Restart, Scale, StartRun, Stop
 from loggos.fleet.objectives.probes import proxy_of
-from loggos.fleet.workloads import Autoscale, Redis, SecretRef, Signal, VolumeSpec
+from loggos.fleet.specs.bounds import RELEASES_KEPT
+from loggos.fleet.specs.workloads import Autoscale, Redis, SecretRef, Signal, VolumeSpec
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
+from loggos.fleet.state.choices import ALL_PAGES_BYTES_MAX, PAGE_BYTES_MAX, Pages, Resume, SetMaintenance, StartApplication
+from loggos.fleet.state.commands import Apply, Restart, Scale, StartRun, Stop
 from loggos.operations.problems.workloads import maintenance_problems
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.service_watch import SitePages

@@ -12,15 +12,15 @@ from msgspec.structs import replace
 
 from loggos.base.events import NodeDrainChanged, RegistrationFenced
 from loggos.base.state_machine import Command
-from loggos.fleet import commands as user
-from loggos.fleet.bounds import CHANGES_KEPT, REVISIONS_KEPT
-from loggos.fleet.commands import AGENT, Apply, Assignment, Offer, Place, RemoveSecret, Revert, Scale, SetSecret, Stop
-from loggos.fleet.constraints import admits, constraint_problem
-from loggos.fleet.controller import commands as controller
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.constraints import admits, constraint_problem
 from loggos.fleet.scheduler.specs import Constraint, Match
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import FleetNode, TaskState
-from loggos.fleet.workloads import Autoscale, Code, LabelConstraint, QueueSpec, Resources, SecretRef, Signal
+from loggos.fleet.specs.bounds import CHANGES_KEPT, REVISIONS_KEPT
+from loggos.fleet.specs.workloads import Autoscale, Code, LabelConstraint, QueueSpec, Resources, SecretRef, Signal
+from loggos.fleet.state import commands as user
+from loggos.fleet.state import controller_commands as controller
+from loggos.fleet.state.commands import AGENT, Apply, Assignment, Offer, Place, RemoveSecret, Revert, Scale, SetSecret, Stop
+from loggos.fleet.state.table_rows import FleetNode, TaskState
 from tests.base.machine_suite import CHECKS, Check
 from tests.fleet.machine.world import OFFER, TIMING, World, batch, service
 

@@ -1,7 +1,7 @@
 """Which git commit a release and its tasks have."""
 
-from loggos.fleet.applications import ChangeSecrets, Deploy, GitCommit
-from loggos.fleet.release_rules import commit_of_task
+from loggos.fleet.rules.releases import commit_of_task
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, GitCommit
 from tests.fleet.machine.test_releases import Shop, shop
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from loggos.base.events import NodeDrainChanged
 from loggos.files.state_machine import FilesStateMachine
-from loggos.fleet.commands import Report
-from loggos.fleet.table_rows import TaskState
+from loggos.fleet.state.commands import Report
+from loggos.fleet.state.table_rows import TaskState
 from loggos.node.registrations.state_machine import Drain
 from loggos.operations.members.drain_progress import DrainSurvey
 from loggos.streams.state_machine import StreamsMachine

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from tests.fleet.running import RunningFleet, service
 from tests.waiting import wait_for
 

@@ -1,9 +1,9 @@
 """The running totals from which placements are checked."""
 
 from loggos.base.steps import run_steps
-from loggos.fleet.commands import Apply, Assignment, Place, Stop
-from loggos.fleet.room import Room
-from loggos.fleet.workloads import QueueSpec, Resources
+from loggos.fleet.rules.room import Room
+from loggos.fleet.specs.workloads import QueueSpec, Resources
+from loggos.fleet.state.commands import Apply, Assignment, Place, Stop
 from tests.fleet.machine.world import World, service
 
 

@@ -14,9 +14,9 @@ from loggos.base.events import NodeDrainChanged
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.views import Status
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.commands import Explain, Revert, Scale, Stop
-from loggos.fleet.table_rows import Task, TaskState
-from loggos.fleet.workloads import LabelConstraint
+from loggos.fleet.specs.workloads import LabelConstraint
+from loggos.fleet.state.commands import Explain, Revert, Scale, Stop
+from loggos.fleet.state.table_rows import Task, TaskState
 from tests.fleet.machine.world import WALL_MS, World, service
 
 SHAPES: dict[str, dict[str, Any]] = {

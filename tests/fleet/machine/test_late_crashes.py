@@ -2,8 +2,8 @@
 
 import pytest
 
-from loggos.fleet.applications import Deploy
-from loggos.fleet.commands import EndTrial
+from loggos.fleet.state.applications import Deploy
+from loggos.fleet.state.commands import EndTrial
 from tests.fleet.machine.test_releases import SETTLE, Shop, shop
 from tests.fleet.machine.test_trials import crash
 

@@ -12,10 +12,8 @@ from loggos.base.events import NodeDrainChanged
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.views import Status
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.commands import Apply, Revert, Scale, StartRun, Stop
 from loggos.fleet.controller.plan import TEMPORARY_KEPT_MS
-from loggos.fleet.table_rows import RunState
-from loggos.fleet.workloads import (
+from loggos.fleet.specs.workloads import (
     Autoscale,
     Code,
     Image,
@@ -27,6 +25,8 @@ from loggos.fleet.workloads import (
     Signal,
     WorkloadSpec,
 )
+from loggos.fleet.state.commands import Apply, Revert, Scale, StartRun, Stop
+from loggos.fleet.state.table_rows import RunState
 from tests.fleet.machine.world import ENDINGS, OFFER, TIMING, WALL_MS, World, batch, service
 
 DAY_MS = 86_400_000

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from loggos.base.events import NodeDrainChanged, NodeMaintenanceChanged, NodeRemoved, NodeReplaced
 from loggos.base.state_machine import Command
 from loggos.base.steps import run_steps
-from loggos.fleet.commands import Apply, Evict, Renew, Revert, Scale, StartRun, Stop, StopHung
 from loggos.fleet.controller.plan import FleetPlanner
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Condition, RolloutState, RunState, Task
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.commands import Apply, Evict, Renew, Revert, Scale, StartRun, Stop, StopHung
+from loggos.fleet.state.table_rows import Condition, RolloutState, RunState, Task
 from tests.fleet.machine.world import ENDINGS, TIMING, Host, World, batch, service
 from tests.scale import SCALE
 

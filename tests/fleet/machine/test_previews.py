@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.applications import Deploy, Environment, StopApplication
-from loggos.fleet.commands import Stop
-from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.workloads import SecretRef, VolumeSpec
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import SecretRef, VolumeSpec
+from loggos.fleet.state.applications import Deploy, Environment, StopApplication
+from loggos.fleet.state.commands import Stop
 from loggos.operations.problems.workloads import removal_problems
 from tests.fleet.machine.test_releases import Shop
 from tests.fleet.machine.world import service

@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from loggos.files.commands import Delete, MakeDirectories, Rename
 from loggos.files.objects.public import exposures
-from loggos.fleet.applications import Deploy, StopApplication
-from loggos.fleet.buckets import CREATOR
-from loggos.fleet.commands import Apply, Stop
+from loggos.fleet.rules.buckets import CREATOR
+from loggos.fleet.state.applications import Deploy, StopApplication
+from loggos.fleet.state.commands import Apply, Stop
 from loggos.node.api import ApiError
 from loggos.operations.workloads.public_buckets import PublicBuckets
 from loggos.security.grants import Grant, Operation, Principal, ResourceType

@@ -9,14 +9,14 @@ from loggos.base.events import NodeDrainChanged, NodeMaintenanceChanged
 from loggos.fleet.api.application_status import release_view
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
-from loggos.fleet.bounds import RELEASES_KEPT
-from loggos.fleet.commands import Apply, Evict, Explain, RemoveSecret, Revert, Scale, SetSecret, StartRun, Stop
-from loggos.fleet.release_rules import revert_target
-from loggos.fleet.table_rows import Cause, Exit, TaskState
-from loggos.fleet.workloads import Code, SecretRef
+from loggos.fleet.rules.releases import revert_target
+from loggos.fleet.specs.bounds import RELEASES_KEPT
+from loggos.fleet.specs.workloads import Code, SecretRef
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
+from loggos.fleet.state.commands import Apply, Evict, Explain, RemoveSecret, Revert, Scale, SetSecret, StartRun, Stop
+from loggos.fleet.state.table_rows import Cause, Exit, TaskState
+from loggos.operations.artifacts.code_store import needed_archives
 from loggos.operations.problems.workloads import with_release_problems, workload_problems
-from loggos.operations.workloads.code_store import needed_archives
 from tests.fleet.machine.world import WALL_MS, World, batch, service
 
 SETTLE = 70  # ticks

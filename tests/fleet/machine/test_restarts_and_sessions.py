@@ -2,10 +2,10 @@
 
 import pytest
 
-from loggos.fleet.commands import Evict, Restart
 from loggos.fleet.controller.plan import SESSION_KEPT_MS
 from loggos.fleet.controller.runs import SESSION_PENDING_MS_MAX
-from loggos.fleet.workloads import Session
+from loggos.fleet.specs.workloads import Session
+from loggos.fleet.state.commands import Evict, Restart
 from tests.fleet.machine.world import World, batch, service
 
 SESSION = batch(command="work", is_temporary=True, session=Session("api"))

@@ -9,11 +9,11 @@ from loggos.balance.proxy.bodies import BadMessageError
 from loggos.balance.proxy.routing import Router
 from loggos.balance.proxy.settings import Settings
 from loggos.fleet.agent.endpoints import Endpoints
-from loggos.fleet.applications import Deploy, StopApplication
-from loggos.fleet.commands import Stop
 from loggos.fleet.export.manifests import manifests
 from loggos.fleet.fleet_file.levels import later_setting
-from loggos.fleet.route_owners import route_conflicts
+from loggos.fleet.rules.route_owners import route_conflicts
+from loggos.fleet.state.applications import Deploy, StopApplication
+from loggos.fleet.state.commands import Stop
 from loggos.operations.certificates.hosts import routed_hosts
 from tests.fleet.machine.test_releases import SETTLE, Shop
 from tests.fleet.machine.world import service

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from loggos.base.events import NodeDrainChanged
-from loggos.fleet.bounds import OPEN_TASKS_MAX
-from loggos.fleet.commands import Evict, Report, SetSecret, StartRun, Stop
 from loggos.fleet.controller.plan import ENDED_RUNS_KEPT, ENDED_TASKS_KEPT, TEMPORARY_KEPT, TEMPORARY_KEPT_MS
-from loggos.fleet.table_rows import Cause, Exit, RunState, Task
-from loggos.fleet.workloads import SecretRef
+from loggos.fleet.specs.bounds import OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import SecretRef
+from loggos.fleet.state.commands import Evict, Report, SetSecret, StartRun, Stop
+from loggos.fleet.state.table_rows import Cause, Exit, RunState, Task
 from tests.fleet.machine.world import World, batch, service
 
 

@@ -7,9 +7,9 @@ from datetime import datetime
 import pytest
 
 from loggos.fleet.agent.schedules import Timetable, check_cron, due_times, next_due
-from loggos.fleet.bounds import MISSED_RUNS_MAX
-from loggos.fleet.commands import Stop
-from loggos.fleet.table_rows import RunState
+from loggos.fleet.specs.bounds import MISSED_RUNS_MAX
+from loggos.fleet.state.commands import Stop
+from loggos.fleet.state.table_rows import RunState
 from tests.fleet.machine.world import WALL_MS, World, batch
 
 HOUR_MS = 3_600_000

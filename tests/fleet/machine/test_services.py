@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from loggos.base.events import NodeDrainChanged, NodeRemoved, NodeReplaced
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.bounds import BACKOFF_MAX_MS
-from loggos.fleet.commands import Adopt, Apply, Explain, Report, Revert, Scale, SetSecret, Stop
-from loggos.fleet.controller.commands import Lose
 from loggos.fleet.controller.plan import ENDED_TASKS_KEPT
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.table_rows import Cause, RolloutState, TaskState
-from loggos.fleet.workloads import Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
+from loggos.fleet.specs.bounds import BACKOFF_MAX_MS
+from loggos.fleet.specs.workloads import Autoscale, LabelConstraint, QueueSpec, SecretRef, Signal
+from loggos.fleet.state.commands import Adopt, Apply, Explain, Report, Revert, Scale, SetSecret, Stop
+from loggos.fleet.state.controller_commands import Lose
+from loggos.fleet.state.table_rows import Cause, RolloutState, TaskState
 from tests.fleet.machine.world import OFFER, TIMING, WALL_MS, Host, World, service
 
 

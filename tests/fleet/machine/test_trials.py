@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.commands import EndTrial, Report, Revert, Scale, StopHung
-from loggos.fleet.table_rows import Cause, Exit, RolloutState, TaskState
-from loggos.fleet.trials import NO_TRIAL_MS
-from loggos.fleet.workloads import Code
+from loggos.fleet.rules.trials import NO_TRIAL_MS
+from loggos.fleet.specs.workloads import Code
+from loggos.fleet.state.commands import EndTrial, Report, Revert, Scale, StopHung
+from loggos.fleet.state.table_rows import Cause, Exit, RolloutState, TaskState
 from tests.fleet.machine.world import OFFER, TIMING, World, service
 
 STRICT = {"timing": replace(TIMING, healthy_ms=10_000)}

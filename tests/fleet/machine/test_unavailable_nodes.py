@@ -8,14 +8,14 @@ from msgspec.structs import replace
 from loggos.base.events import NodeMaintenanceChanged
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.bounds import MOVES_MAX
-from loggos.fleet.commands import Offer, Renew, Withhold
 from loggos.fleet.controller.rollout_failures import NODE_WAIT_MS
 from loggos.fleet.controller.services import SHUTDOWN_WAIT_MS
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.runner.settings import HANDOVER_MS
-from loggos.fleet.table_rows import Cause, Condition, Exit, RolloutState, RunState, TaskState
+from loggos.fleet.specs.bounds import MOVES_MAX
+from loggos.fleet.state.commands import Offer, Renew, Withhold
+from loggos.fleet.state.table_rows import Cause, Condition, Exit, RolloutState, RunState, TaskState
 from tests.fleet.machine.world import OFFER, WALL_MS, Host, World, batch, service
 
 NO_RUNC = Exit(Cause.NOT_STARTED, detail="runc is not installed")

@@ -8,14 +8,14 @@ from msgspec.structs import replace
 from loggos.base.events import NodeDrainChanged, NodeMaintenanceChanged, NodeRemoved, NodeReplaced
 from loggos.fleet.api.diagnosis import diagnose
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.commands import ConfirmVolumes, DeleteVolumes, DropVolume, Restart, Revert, Scale, Stop
-from loggos.fleet.controller.commands import CreateTasks, Lose, NewTask
+from loggos.fleet.machine.volume_copies import copy_path, needed_copies, restore_volumes
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import Condition, RolloutState, TaskState, VolumeState
-from loggos.fleet.volume_rules import why_waiting
-from loggos.fleet.volumes.copies import copy_path, needed_copies, restore_volumes
-from loggos.fleet.workloads import Redis, VolumeSpec
+from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.specs.workloads import Redis, VolumeSpec
+from loggos.fleet.state.commands import ConfirmVolumes, DeleteVolumes, DropVolume, Restart, Revert, Scale, Stop
+from loggos.fleet.state.controller_commands import CreateTasks, Lose, NewTask
+from loggos.fleet.state.table_rows import Condition, RolloutState, TaskState, VolumeState
 from loggos.operations.members.spare_check import SpareCheck
 from tests.fleet.machine.test_drains import progress_of
 from tests.fleet.machine.world import ENDINGS, OFFER, Host, World, service

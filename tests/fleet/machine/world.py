@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from loggos.base.events import Event, RegistrationFenced
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command, Outcome
-from loggos.fleet.commands import AGENT, Adopt, Apply, Assignment, EndTrial, Offer, Place, Release, Report, Withhold
-from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.controller.plan import FleetPlanner
-from loggos.fleet.room import Room
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, Condition, Exit, NodeOffer, Task, TaskState, Workload
-from loggos.fleet.workloads import Kind, Resources, Timing, WorkloadSpec
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.constraints import candidate_nodes
+from loggos.fleet.rules.room import Room
+from loggos.fleet.specs.workloads import Kind, Resources, Timing, WorkloadSpec
+from loggos.fleet.state.commands import AGENT, Adopt, Apply, Assignment, EndTrial, Offer, Place, Release, Report, Withhold
+from loggos.fleet.state.table_rows import Cause, Condition, Exit, NodeOffer, Task, TaskState, Workload
 
 TIMING = Timing(start_ms=20_000, drain_ms=5_000, stop_ms=1_000, replace_ms=18_000, lease_ms=30_000)
 OFFER = NodeOffer("host", cpu_milli=1_000, memory_mib=1_000, gpus=2)

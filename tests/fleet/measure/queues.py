@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from loggos.fleet.measure.queue_model import Request, Step
 from loggos.fleet.measure.search import SETTLE_S, Search, part_of_cap
-from loggos.fleet.objectives.goal import Goal
+from loggos.fleet.specs.goal import Goal
 
 Shares = tuple[float, ...]
 Arrivals = list[tuple[float, float, int]]  # when, the work, and the proxy

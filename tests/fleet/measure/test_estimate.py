@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from loggos.fleet.measure.estimate import headroom_of
 from loggos.fleet.measure.estimate_steps import Step
-from loggos.fleet.measure.headroom import Headroom
-from loggos.fleet.measure.results import Measurement
-from loggos.fleet.table_rows import Revision
-from loggos.fleet.workloads import Objective
+from loggos.fleet.specs.workloads import Objective
+from loggos.fleet.state.headroom import Headroom
+from loggos.fleet.state.measurements import Measurement
+from loggos.fleet.state.table_rows import Revision
 from tests.fleet.measure.simulated_service import Service, exponential, fixed
 from tests.fleet.running import service as spec_of
 

@@ -7,14 +7,14 @@ from statistics import fmean
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.agent.autoscaler import Autoscaler
-from loggos.fleet.applications import Deploy
-from loggos.fleet.choices.rows import SetMaintenance
-from loggos.fleet.commands import Scale, Stop
+from loggos.fleet.autoscaling.autoscaler import Autoscaler
 from loggos.fleet.history.series import Key, Sample
-from loggos.fleet.measure.results import Measurement, Measuring
-from loggos.fleet.table_rows import TaskState
-from loggos.fleet.workloads import Autoscale, Objective, Signal
+from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
+from loggos.fleet.state.applications import Deploy
+from loggos.fleet.state.choices import SetMaintenance
+from loggos.fleet.state.commands import Scale, Stop
+from loggos.fleet.state.measurements import Measurement, Measuring
+from loggos.fleet.state.table_rows import TaskState
 from loggos.operations.checks.autoscaling import autoscaling_problems
 from tests.fleet.history.test_holds import Context
 from tests.fleet.machine.world import World, service

@@ -7,7 +7,7 @@ import pytest
 from loggos.fleet.measure.procedure import NOTED_DRIFT
 from loggos.fleet.measure.queue_model import QueueModel, Request, Step
 from loggos.fleet.measure.search import Search
-from loggos.fleet.objectives.goal import Goal
+from loggos.fleet.specs.goal import Goal
 from tests.fleet.measure.queues import QUEUES, THREE, Queue, bad_share
 from tests.scale import SCALE
 

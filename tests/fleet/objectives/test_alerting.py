@@ -2,8 +2,8 @@
 
 import pytest
 
-from loggos.fleet.objectives.goal import Goal
 from loggos.fleet.objectives.standing import Standings
+from loggos.fleet.specs.goal import Goal
 from loggos.operations.checks.objectives import objective_problems
 from loggos.operations.problems.kinds import KINDS
 from tests.fleet.objectives.visitors import DAY_S, DEFAULT, HOUR_S, START_S, STRICT, Visitors, alert_s, false_alerts

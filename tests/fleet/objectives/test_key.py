@@ -12,8 +12,8 @@ from loggos.fleet.api.settings import differences, settings_of
 from loggos.fleet.api.workloads import Submit, WorkloadApi
 from loggos.fleet.export import differences as export
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.validation import spec_problem
-from loggos.fleet.workloads import Autoscale, Objective, Signal
+from loggos.fleet.rules.validation import spec_problem
+from loggos.fleet.specs.workloads import Autoscale, Objective, Signal
 from loggos.node.api import Call
 from loggos.security.grants import Principal
 from tests.fleet.machine import world

@@ -7,9 +7,9 @@ from loggos.fleet.history.store import HistoryStore
 from loggos.fleet.objectives.api import RecordedRequests, selections
 from loggos.fleet.objectives.burn import HISTORY_S, Step
 from loggos.fleet.objectives.evidence import Evidence, standing_of
-from loggos.fleet.objectives.goal import Goal
 from loggos.fleet.objectives.probes import ProbeLog
 from loggos.fleet.objectives.standing import Counts, Standings
+from loggos.fleet.specs.goal import Goal
 from loggos.operations.checks.objectives import objective_problems
 from loggos.protocols.service_watch import Traffic
 from tests.fleet.objectives.visitors import DEFAULT, STRICT

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from loggos.fleet.objectives.api import selections
 from loggos.fleet.objectives.burn import HISTORY_S, Step
 from loggos.fleet.objectives.evidence import Evidence, Probed, standing_of
-from loggos.fleet.objectives.goal import Goal
 from loggos.fleet.objectives.probes import INTERVAL_S, TIMEOUT_S, ProbeLog
 from loggos.fleet.objectives.standing import Counts, Standing, Standings
+from loggos.fleet.specs.goal import Goal
 from loggos.operations.checks.duty import OBJECTIVES_S
 from loggos.operations.checks.objectives import objective_problems
 from loggos.operations.problems.model import Problem

@@ -6,11 +6,11 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from loggos.fleet.commands import Evict, Explain, Place
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import FleetNode, NodeOffer, Revision, Task, TaskState
-from loggos.fleet.workloads import Kind, Resources, Timing, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, Resources, Timing, WorkloadSpec
+from loggos.fleet.state.commands import Evict, Explain, Place
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Revision, Task, TaskState
 
 
 class Board:

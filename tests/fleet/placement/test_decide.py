@@ -5,12 +5,12 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.commands import Evict, Place
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.node_loss import NodeLoss, fit_without_each_node
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.table_rows import TaskState
-from loggos.fleet.workloads import Kind, LabelConstraint, QueueSpec
+from loggos.fleet.specs.workloads import Kind, LabelConstraint, QueueSpec
+from loggos.fleet.state.commands import Evict, Place
+from loggos.fleet.state.table_rows import TaskState
 from tests.fleet.placement.board import Board
 
 

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.fleet.agent.placer import Placer
-from loggos.fleet.commands import Apply, Report, Stop
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import NodeOffer, TaskState
-from loggos.fleet.workloads import QueueSpec, Resources
+from loggos.fleet.specs.workloads import QueueSpec, Resources
+from loggos.fleet.state.commands import Apply, Report, Stop
+from loggos.fleet.state.table_rows import NodeOffer, TaskState
 from tests.fleet.machine.world import World, batch, service
 
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from loggos.cli.fleet.fit import fit_lines
 from loggos.fleet.impact.inputs import ClusterState, Member
 from loggos.fleet.impact.release import release_fit
-from loggos.fleet.workloads import Kind, LabelConstraint, QueueSpec
+from loggos.fleet.specs.workloads import Kind, LabelConstraint, QueueSpec
 from loggos.operations.capacity.plan import make_plan
 from loggos.operations.capacity.report import answer
 from tests.fleet.capacity.months import tables, usage

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.postgres.programs import find_programs
-from loggos.fleet.workloads import Session, WorkloadSpec
+from loggos.fleet.specs.workloads import Session, WorkloadSpec
 from loggos.security.profile import load_profile
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres, query
 from tests.fleet.running import running_fleet

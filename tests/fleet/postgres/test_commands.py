@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.client.cluster import connect
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.security.profile import load_profile
 from tests.fleet.postgres.kit import SHOP, apply, needs_postgres
 from tests.fleet.running import running_fleet

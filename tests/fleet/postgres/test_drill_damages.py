@@ -22,12 +22,12 @@ import pytest
 import snappy
 
 from loggos.base.users import process_user
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
 from loggos.fleet.postgres.archive import Archive
-from loggos.fleet.postgres.archive_status import FLUSHED_ZNODE
 from loggos.fleet.postgres.drill_task import Message, Report, Request
 from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.postgres.programs import find_programs
-from loggos.fleet.workloads import Postgres
+from loggos.fleet.specs.workloads import Postgres
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.databases.drill import needed_objects
 from loggos.testing import start_cluster

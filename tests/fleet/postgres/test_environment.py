@@ -1,10 +1,10 @@
 """The pinned environment of databases, and the names of their archives."""
 
-from loggos.fleet.buckets import bucket_problem
 from loggos.fleet.code.archive import file_digest
 from loggos.fleet.code.environments import LOCK_CHARS
 from loggos.fleet.postgres.environment import LOCK_PREFIXES, provide_code
 from loggos.fleet.postgres.names import archive_bucket
+from loggos.fleet.rules.buckets import bucket_problem
 
 
 def test_the_environment_is_never_evicted_under_a_database(tmp_path):

@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import Deploy
-from loggos.fleet.commands import AdvanceRotation, BeginRotation, ConfirmVolumes, StartRun, Stop
 from loggos.fleet.fleet_file.levels import needed_level
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.handlers.rotations import former_holders
+from loggos.fleet.machine.handlers.rotations import former_holders
 from loggos.fleet.postgres.credentials import Credentials
-from loggos.fleet.table_rows import Rotation, RotationStage
+from loggos.fleet.state.applications import Deploy
+from loggos.fleet.state.commands import AdvanceRotation, BeginRotation, ConfirmVolumes, StartRun, Stop
+from loggos.fleet.state.table_rows import Rotation, RotationStage
 from tests.fleet.export.test_export import objects_of
 from tests.fleet.machine.test_releases import Shop
 from tests.fleet.machine.world import batch, service

@@ -15,7 +15,7 @@ from loggos.fleet.postgres.credentials import Credentials
 from loggos.fleet.postgres.programs import installed_versions
 from loggos.fleet.postgres.roles import reconcile, reconcile_internal
 from loggos.fleet.postgres.server import Server
-from loggos.fleet.table_rows import Rotation, RotationStage
+from loggos.fleet.state.table_rows import Rotation, RotationStage
 from tests.fleet.postgres.kit import needs_postgres
 from tests.waiting import wait_for
 

@@ -10,20 +10,20 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.agent.addresses import relayed_services
+from loggos.fleet.agent.config import FleetConfig
 from loggos.fleet.agent.probes import NetworkProbe, parse_check
 from loggos.fleet.api.admission import renamed_volumes
 from loggos.fleet.api.diagnosis import diagnose
 from loggos.fleet.api.node_checks import unsupported
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.applications import ChangeSecrets, Deploy, StopApplication
-from loggos.fleet.commands import ConfirmVolumes, RemoveSecret, Scale, SeedDatabase, SetSecret
-from loggos.fleet.config import FleetConfig
 from loggos.fleet.fleet_file.reader import parse_fleet_file
 from loggos.fleet.postgres.configuration import shared_configuration
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.modules import module_warnings, with_installed_modules
 from loggos.fleet.postgres.programs import DatabaseError, find_programs
+from loggos.fleet.relay.addresses import relayed_services
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, StopApplication
+from loggos.fleet.state.commands import ConfirmVolumes, RemoveSecret, Scale, SeedDatabase, SetSecret
 from loggos.operations.databases.shrinking import release_sole_primary, sole_primaries
 from tests.fleet.machine.test_releases import Shop, shop
 from tests.fleet.postgres.commits import Commit, longest_pause_s, violations

@@ -6,11 +6,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.applications import Deploy
-from loggos.fleet.commands import ConfirmVolumes
 from loggos.fleet.redis import status
 from loggos.fleet.redis.election import Report
 from loggos.fleet.redis.launch import dormant_of, members_of
+from loggos.fleet.state.applications import Deploy
+from loggos.fleet.state.commands import ConfirmVolumes
 from loggos.operations.problems.kinds import KINDS
 from tests.fleet.machine.test_releases import Shop, shop
 from tests.fleet.redis.test_rules import spec_of

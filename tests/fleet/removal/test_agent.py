@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.applications import Deploy
 from loggos.fleet.postgres.names import authority_file
-from loggos.fleet.removal.commands import SHARED, DestroyApplication
-from loggos.operations.workloads.code_store import StoredArchives
+from loggos.fleet.state.applications import Deploy
+from loggos.fleet.state.removal_commands import SHARED, DestroyApplication
+from loggos.operations.artifacts.code_store import StoredArchives
 from loggos.operations.workloads.destruction import Destroyer
 from loggos.operations.workloads.stored_data import CREATOR, provide_bucket
 from tests.fleet.machine.world import service

@@ -16,7 +16,7 @@ import pytest
 
 from loggos.client.admin_api import AdminClient
 from loggos.client.transport import API_PATH
-from loggos.fleet.workloads import VolumeSpec
+from loggos.fleet.specs.workloads import VolumeSpec
 from loggos.security.basic_auth import format_basic
 from tests.cli.forked import run_loggos
 from tests.fleet.postgres.kit import needs_postgres

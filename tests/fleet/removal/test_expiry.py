@@ -2,7 +2,7 @@
 
 import pytest
 
-from loggos.fleet.applications import Environment
+from loggos.fleet.state.applications import Environment
 from tests.fleet.running import running_fleet, service
 from tests.waiting import wait_for
 

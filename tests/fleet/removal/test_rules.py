@@ -8,16 +8,16 @@ from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
 from loggos.client.grants import make_grants
-from loggos.fleet.applications import ChangeSecrets, Deploy, Environment, StopApplication
-from loggos.fleet.bounds import RELEASES_KEPT, REVISIONS_KEPT
-from loggos.fleet.commands import Apply, DeleteVolumes, SeedDatabase, SetSecret, Stop
+from loggos.fleet.machine.volume_copies import needed_copies
 from loggos.fleet.proxy.table import default_proxy
-from loggos.fleet.removal.commands import SHARED, DestroyApplication, ReportDestruction, RevertKeepingSecrets
 from loggos.fleet.removal.losses import losses
 from loggos.fleet.secrets.store import Changes, SecretStore
-from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.volumes.copies import needed_copies
-from loggos.fleet.workloads import Kind, LogRetention, Postgres, Redis, SecretRef, VolumeSpec
+from loggos.fleet.specs.bounds import RELEASES_KEPT, REVISIONS_KEPT
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import Kind, LogRetention, Postgres, Redis, SecretRef, VolumeSpec
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, Environment, StopApplication
+from loggos.fleet.state.commands import Apply, DeleteVolumes, SeedDatabase, SetSecret, Stop
+from loggos.fleet.state.removal_commands import SHARED, DestroyApplication, ReportDestruction, RevertKeepingSecrets
 from loggos.node.api import ApiError, Call
 from loggos.operations.problems.workloads import removal_problems
 from loggos.security.grants import Operation, Principal, ResourceType

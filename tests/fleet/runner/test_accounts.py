@@ -12,7 +12,7 @@ import pytest
 from loggos.fleet.agent.launch import first_launch
 from loggos.fleet.runner.processes import send_signal
 from loggos.fleet.runner.settings import BLOCK_IDS, IDS, INSTALLED_USERS, RunnerSettings
-from loggos.fleet.table_rows import Task
+from loggos.fleet.state.table_rows import Task
 from tests.fleet.image_archives import busybox_layer, oci_members, write_archive
 from tests.fleet.runner import open_paths
 from tests.fleet.runner.harness import (

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from loggos.client.admin_api import AdminClient
-from loggos.fleet.workloads import Kind, SecretRef
+from loggos.fleet.specs.workloads import Kind, SecretRef
 from loggos.host.child import lock_holders
 from loggos.security.grants import Grant, Operation, ResourceType
 from tests.fleet.running import DEADLINE_S, RunningFleet, running_fleet, service

@@ -11,12 +11,12 @@ from loggos.coordination.commands import MACHINE_ID, encode_attach, encode_bind,
 from loggos.coordination.state_machine import CoordinationStateMachine
 from loggos.files.errors import FilesError
 from loggos.files.state_machine import LOCK_HOLDER, FilesStateMachine
-from loggos.fleet.commands import FLEET, Admit, Adopt, Apply, Assignment, Offer, Place, Report, Stop
-from loggos.fleet.controller.commands import CreateTasks, NewTask
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, Exit, NodeOffer, TaskState
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.commands import FLEET, Admit, Adopt, Apply, Assignment, Offer, Place, Report, Stop
+from loggos.fleet.state.controller_commands import CreateTasks, NewTask
+from loggos.fleet.state.table_rows import Cause, Exit, NodeOffer, TaskState
 from loggos.node.batch import encode_batch, encode_run
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.operations.runtime.access import SimulatedSecrets

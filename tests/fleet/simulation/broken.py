@@ -17,10 +17,10 @@ from loggos.fleet.agent.schedules import Schedules
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.controller.replicas import Replicas
 from loggos.fleet.controller.step import Step
+from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.runner.interface import TaskStatus
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.table_rows import Task
 from tests.fleet.simulation.node import CAPACITY, SimAgent, SimFleet
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from loggos.fleet.table_rows import Cause, RolloutState, Task, TaskState, Workload
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
+from loggos.fleet.state.table_rows import Cause, RolloutState, Task, TaskState, Workload
 from loggos.sim.checkers.history import Violation
 from tests.fleet.simulation.ledger import Ledger
 from tests.fleet.simulation.node import TASK_CPU_MILLI, SimMachine

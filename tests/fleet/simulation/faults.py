@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.commands import AGENT
 from loggos.fleet.runner.settings import HANDOVER_MS
+from loggos.fleet.state.commands import AGENT
 
 if TYPE_CHECKING:
     from tests.fleet.simulation.node import SimMachine

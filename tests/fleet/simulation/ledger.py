@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Task, TaskState
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.table_rows import Task, TaskState
 
 
 class Ledger:

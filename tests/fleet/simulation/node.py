@@ -12,17 +12,17 @@ from loggos.app.agent_process import AgentProcess
 from loggos.app.services.fleet import FleetNodeService
 from loggos.base.ids import Index
 from loggos.fleet.agent.agent import Agent
+from loggos.fleet.agent.calls import Routes
 from loggos.fleet.agent.launch import LaunchStep
 from loggos.fleet.agent.offer import Capacity
 from loggos.fleet.agent.probes import Probe
-from loggos.fleet.api.calls import Routes
-from loggos.fleet.commands import AGENT, FLEET
 from loggos.fleet.controller.plan import FleetPlanner
+from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.runner.interface import Launch, Runner
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Task
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.commands import AGENT, FLEET
+from loggos.fleet.state.table_rows import Task
 from loggos.fleet.volumes.node_volumes import NodeVolumes
-from loggos.fleet.workloads import WorkloadSpec
 from loggos.node.controller import Controller
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.replica import Replica

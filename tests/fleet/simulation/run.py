@@ -18,7 +18,7 @@ from loggos.consensus.engine import EngineLimits
 from loggos.consensus.engines import engine_named
 from loggos.fleet.controller.rebalancing import SETTLE_MS
 from loggos.fleet.runner.interface import RunnerUnavailableError
-from loggos.fleet.table_rows import Task
+from loggos.fleet.state.table_rows import Task
 from loggos.node.replica import Replica
 from loggos.sim.checkers.history import Violation
 from loggos.sim.environment.hosts import SimHost

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from loggos.fleet.commands import Scale
+from loggos.fleet.state.commands import Scale
 from tests.fleet.simulation.broken import StartsBesideLostTasks
 from tests.fleet.simulation.faults import crash_control
 from tests.fleet.simulation.run import Run

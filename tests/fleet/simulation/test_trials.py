@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from loggos.fleet.commands import Apply
 from loggos.fleet.fleet_file.reader import parse_fleet_file
-from loggos.fleet.trials import Sample, lone_failure
+from loggos.fleet.rules.trials import Sample, lone_failure
+from loggos.fleet.state.commands import Apply
 from tests.fleet.simulation.run import Run
 from tests.fleet.simulation.runner import RETURN_500, SERVE
 

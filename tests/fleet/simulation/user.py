@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from loggos.base.errors import NotReadyError, OverloadedError
 from loggos.base.state_machine import Command
 from loggos.fleet.agent.agent import Agent
-from loggos.fleet.commands import Apply, Revert, Scale, Stop
-from loggos.fleet.workloads import READY_TCP, Kind, Resources, Timing, WorkloadSpec
+from loggos.fleet.specs.workloads import READY_TCP, Kind, Resources, Timing, WorkloadSpec
+from loggos.fleet.state.commands import Apply, Revert, Scale, Stop
 from loggos.node.registrations.state_machine import MEMBERS, CancelDrain, Drain, SetMaintenance, StartDrain
 from loggos.sim.environment.trace import RandomStream
 from tests.fleet.simulation.node import SimMachine

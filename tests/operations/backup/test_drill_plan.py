@@ -6,11 +6,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from loggos.operations.backup.drill_health import drill_problems, protections
 from loggos.operations.backup.drills import Drill, DrillRecord, after_drill, needs_drill
 from loggos.operations.backup.schedule import HOUR_MS, Result, Schedule, Status, Step, begun, finished, plan
 from loggos.operations.backup.schedule_health import Destination
 from loggos.operations.backup.state_machine import BackupRow
+from loggos.operations.offsite.drill_health import drill_problems, protections
 from loggos.operations.offsite.status import Loss
 from loggos.operations.problems.model import ProblemList
 from loggos.operations.problems.visibility import visible_to

@@ -17,19 +17,19 @@ from loggos.base.ids import Slot, Stamps
 from loggos.cli.init_cluster import StartOptions, init_from_backup
 from loggos.cli.passphrase import read_passphrase
 from loggos.cli.restore_source import RestoreSource
-from loggos.fleet.commands import FLEET
-from loggos.fleet.table_rows import Secret
+from loggos.fleet.state.commands import FLEET
+from loggos.fleet.state.table_rows import Secret
 from loggos.local.node_files import NodeFiles
 from loggos.local.node_settings import MachineOptions
 from loggos.node.config import SecurityConfig
 from loggos.operations.backup.encryption import Keyring
-from loggos.operations.backup.local_rehearsal import ensure_rehearsal
 from loggos.operations.backup.messages import CHUNK_LENGTH, BackupError, PassphraseError
 from loggos.operations.backup.rehearsal import is_rehearsal
 from loggos.operations.backup.repository import Repository, object_path
-from loggos.operations.backup.restore import Restore
 from loggos.operations.backup.verify_and_prune import Verifier, prune
-from loggos.operations.recovery import offline_registry
+from loggos.operations.restore.from_backup import Restore
+from loggos.operations.restore.local_rehearsal import ensure_rehearsal
+from loggos.operations.restore.recovery import offline_registry
 from loggos.operations.settings import SETTINGS, SettingRow, seal_setting, unseal_setting
 from loggos.security.access_keys import AccessKey, seal_secret
 from loggos.security.sealing import seal, unseal

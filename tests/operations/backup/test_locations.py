@@ -3,7 +3,7 @@
 import pytest
 
 from loggos.operations.backup.repository import Repository
-from loggos.operations.backup.schedule_client import location_of
+from loggos.operations.scheduled_backups.client import location_of
 
 
 def test_a_schedule_has_the_location_of_its_repository():

@@ -29,12 +29,12 @@ from loggos.operations.backup.manifest import BatchPiece, BlockEntry, Manifest, 
 from loggos.operations.backup.messages import CHUNK_LENGTH, BackupError
 from loggos.operations.backup.repository import Repository, object_path
 from loggos.operations.backup.repository_lock import LOCK_REFRESH_S, LOCK_STALE_S, RepositoryLock
-from loggos.operations.backup.restore import Restore
 from loggos.operations.backup.session import SourceError
 from loggos.operations.backup.store import without_credentials
 from loggos.operations.backup.take_backup import _publish, check_batches
 from loggos.operations.backup.verify_and_prune import Verifier, prune
-from loggos.operations.recovery import offline_registry
+from loggos.operations.restore.from_backup import Restore
+from loggos.operations.restore.recovery import offline_registry
 from loggos.security.state_machine import USERS
 from loggos.storage.identity import RESTORING
 from loggos.streams.backup import PartitionCut

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from loggos.client.admin_api import AdminClient, AdminError
-from loggos.fleet.workloads import Kind, SecretRef
+from loggos.fleet.specs.workloads import Kind, SecretRef
 from loggos.operations.backup.repository import Repository
 from loggos.security.profile import load_profile
 from loggos.security.secrets_directory import SecretsDirectory

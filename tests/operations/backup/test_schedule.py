@@ -17,10 +17,10 @@ from loggos.client.admin_api import AdminClient, AdminError
 from loggos.operations.backup.repository import Repository
 from loggos.operations.backup.repository_lock import RepositoryLock
 from loggos.operations.backup.schedule import SCHEDULE, Step, row_name
-from loggos.operations.backup.schedule_client import ScheduleClient
 from loggos.operations.backup.schedule_folder import ID_FILE
 from loggos.operations.backup.session import BackupSession
 from loggos.operations.backup.take_backup import take_backup
+from loggos.operations.scheduled_backups.client import ScheduleClient
 from loggos.security.profile import load_profile
 from tests.chaos.volumes import small_volume
 from tests.cli.kit import loggos

@@ -12,10 +12,10 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.base.errors import NotReadyError
-from loggos.fleet.workloads import Acme
-from loggos.operations.certificates.ca_client import parse_retry_after
+from loggos.fleet.specs.workloads import Acme
+from loggos.operations.acme.ca_client import parse_retry_after
+from loggos.operations.acme.orders import Orders
 from loggos.operations.certificates.hosts import OrderPlan
-from loggos.operations.certificates.orders import Orders
 from loggos.operations.certificates.state import CERTIFICATE, HOUR_MS, ORDERS_MAX, HostState, OrderError
 from loggos.operations.monitor.context import Setting
 from tests.fleet.pebble import HAS_PEBBLE, HOST, running_pebble

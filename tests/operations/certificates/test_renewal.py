@@ -9,9 +9,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
-from loggos.operations.certificates.accounts import Account
-from loggos.operations.certificates.ca_client import renewal_id
-from loggos.operations.certificates.renewal import informed, uninformed
+from loggos.operations.acme.accounts import Account
+from loggos.operations.acme.ca_client import renewal_id
+from loggos.operations.acme.renewal import informed, uninformed
 from loggos.operations.certificates.state import HOUR_MS, OrderError, Renewal, Window, account_name
 from loggos.operations.certificates.views import ordered_view
 from tests.fleet.pebble import HAS_PEBBLE, RECENT_PEBBLE, running_pebble

@@ -1,10 +1,10 @@
 """What the leader and a drain do with a topic of logs."""
 
-from loggos.fleet.applications import Application
 from loggos.fleet.logs.policy import DEFAULT_RETENTION
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import FleetNode, NodeOffer
-from loggos.fleet.workloads import LogRetention
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.specs.workloads import LogRetention
+from loggos.fleet.state.applications import Application
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer
 from loggos.operations.logs.retention import log_topic_changes, topic_settings
 from loggos.security.log_topics import log_topic
 from loggos.streams.topics.creation import TopicSpec, plan_topic

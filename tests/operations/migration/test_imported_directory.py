@@ -13,7 +13,7 @@ import pytest
 from loggos.app.services.registry import sections
 from loggos.base.errors import ConfigError
 from loggos.bench.zookeeper_files import write_log
-from loggos.fleet.config import fleet_section
+from loggos.fleet.agent.config import fleet_section
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.local.founder import prepare_founder
 from loggos.local.node_files import NodeFiles

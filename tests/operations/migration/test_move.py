@@ -15,7 +15,7 @@ import pytest
 from loggos.app.services.registry import sections
 from loggos.bench.peers import child_environment
 from loggos.bench.zookeeper_files import write_log
-from loggos.fleet.config import fleet_section
+from loggos.fleet.agent.config import fleet_section
 from loggos.fleet.runner.client import shut_down_runner
 from loggos.node.config import load as load_config
 from loggos.operations.migration.datadir.listing import list_files

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from loggos.analytics.tables.pointers import ROOT
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.blocks.table_rows import DataNode
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, Exit, RolloutState, Run, RunState, Secret, TaskState
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.table_rows import Cause, Exit, RolloutState, Run, RunState, Secret, TaskState
 from loggos.operations.checks.capacity import capacity_problems
 from loggos.operations.problems import nodes, security
 from loggos.operations.problems.grouping import Found, flattened, folded, grouped, outages

@@ -9,7 +9,7 @@ import psutil
 import pytest
 from playwright.sync_api import expect
 
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from loggos.security.basic_auth import format_basic
 from loggos.security.certificates import create_authority, issue_certificate
 from loggos.security.profile import load_profile

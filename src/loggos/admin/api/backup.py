@@ -9,12 +9,11 @@ import msgspec
 
 from loggos.admin.api.calls import AdminCall, Right
 from loggos.base.errors import NotReadyError
-from loggos.fleet.api.calls import FleetRight, allows
+from loggos.fleet.agent.calls import FleetRight, allows
 from loggos.node.api import ApiError, Arguments, Route
 from loggos.operations.backup.drills import Drill
 from loggos.operations.backup.messages import AnyDataRequest, Begun
 from loggos.operations.backup.preparation import prepare
-from loggos.operations.backup.records import record_drill, record_result
 from loggos.operations.backup.rehearsal import is_rehearsal
 from loggos.operations.backup.schedule import Result, Step
 from loggos.operations.backup.schedule_health import Destination
@@ -22,6 +21,7 @@ from loggos.operations.backup.state_machine import LOCATION_CHARS_MAX, BackupRow
 from loggos.operations.backup.tail import is_interim
 from loggos.operations.offsite.status import OFFSITE_LEVEL, Loss, Survey
 from loggos.operations.offsite.survey import all_losses, take_survey
+from loggos.operations.runtime.backup_results import record_drill, record_result
 from loggos.streams.topics.changes import PublishTopic
 
 

@@ -10,8 +10,8 @@ from loggos.files.ids import ROOT
 from loggos.files.namespace.traversal import children
 from loggos.files.objects.public import exposures
 from loggos.files.state_machine import FilesStateMachine
-from loggos.fleet.buckets import public_patterns, publishers
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.buckets import public_patterns, publishers
 from loggos.node.api import Arguments, Route
 
 

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from loggos.admin.api.calls import AdminCall, Right
 from loggos.base.state_machine import Command
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.workloads import REMOVED_SUFFIX
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.specs.workloads import REMOVED_SUFFIX
 from loggos.node.api import ApiError, Arguments, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.proposals import OutcomeUnknownError

@@ -26,7 +26,7 @@ from loggos.node.registrations.data_directory import DATA_PROCESS
 from loggos.node.registrations.peer_check import PeerCheck
 from loggos.node.registrations.registration import RegistrationManager
 from loggos.node.registrations.state_machine import Address, MembersStateMachine
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.security.access import AccessControl
 
 if TYPE_CHECKING:  # not imported at run time, so that a node without a data process starts faster

@@ -22,7 +22,7 @@ from loggos.node.config import NodeConfig
 from loggos.node.connection_limits import ConnectionLimits
 from loggos.node.membership.peer_admission import Roster
 from loggos.node.replica import Replica
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.protocols.node_list import NodeList
 
 

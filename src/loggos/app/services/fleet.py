@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from loggos.app.services.base import ChildService
 from loggos.files.state_machine import FILES, FilesStateMachine
-from loggos.fleet.commands import AGENT, FLEET
-from loggos.fleet.config import API, FleetConfig, fleet_section
+from loggos.fleet.agent.config import API, FleetConfig, fleet_section
 from loggos.fleet.controller.plan import FleetPlanner
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.commands import AGENT, FLEET
 from loggos.node import ports
 from loggos.node.config import Ports
 from loggos.node.controller import Controller

@@ -15,8 +15,8 @@ from loggos.base.errors import ConfigError, DamageError
 from loggos.base.interfaces import Environment
 from loggos.base.limits import GROUP_SESSION_MS
 from loggos.base.state_machine import Command
-from loggos.fleet.commands import FLEET
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.commands import FLEET
 from loggos.node.config import Ports, is_host, parse_address
 from loggos.node.controller import Changed, Controller
 from loggos.node.ports import DATA, KAFKA, ZOOKEEPER, is_free

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 COOKIE_S: Final = 1_800  # longer than nearly any rollout
 EXCESS_MIN: Final = 5  # requests beyond its share, from which the latest revision gets no further visitors
 EXCESS_MAX: Final = 50  # so that it gets some again soon after its own have left
-BAD_MIN: Final = 3  # requests; with MARGIN, the least that can fail a trial (fleet/trials.py)
+BAD_MIN: Final = 3  # requests; with MARGIN, the least that can fail a trial (fleet/rules/trials.py)
 MARGIN: Final = 0.05
 PATH_BYTES_MAX: Final = 512  # of the end of a path, which is all that is examined
 

@@ -23,7 +23,7 @@ from loggos.operations.workloads.logs import last_lines
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
     from loggos.fleet.api.views import Finding, Status
-    from loggos.fleet.applications import GitCommit
+    from loggos.fleet.state.applications import GitCommit
 
 AnyName = Annotated[str, Argument(metavar="NAME", help="An application, service or task")]
 

@@ -17,7 +17,7 @@ from loggos.cli.fleet import text
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.proxy.service import proxy_among
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.operations.certificates.state import ALL_HOSTS, Reason
 from loggos.operations.certificates.views import Accepted, CertificateList, CertificateView
 from loggos.protocols.proxy_certificates import HTTPS_PORT

@@ -29,12 +29,12 @@ from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Applied, Details, Listing, Status, Submission
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.specs.workloads import RELEASE, Image, QueueSpec, WorkloadSpec, scoped
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
-    from loggos.fleet.applications import Environment
     from loggos.fleet.fleet_file.reader import FleetFile
+    from loggos.fleet.state.applications import Environment
 
 _NOT_FOUND: Final = 404
 # The keys of a fleet file that set those fields of a specification that are named otherwise.
@@ -79,7 +79,7 @@ def apply(
     """
     from loggos.fleet.fleet_file.commit import commit_of
     from loggos.fleet.fleet_file.identity import project_of
-    from loggos.operations.workloads.uploads import upload_sources
+    from loggos.operations.artifacts.uploads import upload_sources
 
     read = read_chosen(file, env, preview, host, expires)
     read = without_shared_tables(read, options.as_json) if read.environment else read
@@ -139,7 +139,7 @@ def try_file(
 ) -> tuple[Sequence[WorkloadSpec], Sequence[QueueSpec], Submission]:
     """Return a fleet file's workloads and queues, and what applying them would do. Raises what `apply --dry-run` raises."""
     from loggos.fleet.fleet_file.identity import project_of
-    from loggos.operations.workloads.uploads import upload_sources
+    from loggos.operations.artifacts.uploads import upload_sources
 
     read = read_chosen(file, env)
     read = without_shared_tables(read, as_json=True) if read.environment else read

@@ -21,8 +21,8 @@ from loggos.cli.fleet.output import OUTAGE_S
 from loggos.cli.fleet.rollout import ChangeOptions
 from loggos.cli.options import confirm
 from loggos.client.admin_api import AdminError
-from loggos.fleet.applications import prefix_of
 from loggos.fleet.removal.views import Inventory, Item
+from loggos.fleet.state.applications import prefix_of
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

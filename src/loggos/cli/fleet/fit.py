@@ -22,7 +22,7 @@ from loggos.fleet.api.views import Applied, Submission
 from loggos.fleet.impact.release import ReleaseFit, release_fit
 from loggos.fleet.impact.wording import ONE_NODE, summary
 from loggos.fleet.placement.node_loss import NodeLoss
-from loggos.fleet.workloads import QueueSpec, WorkloadSpec
+from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 from loggos.operations.capacity.changes import WorkloadChange, read_changes, with_peaks
 from loggos.operations.capacity.state import read_state
 

@@ -17,7 +17,7 @@ from loggos.cli.fleet.standing import caveat, failing_services, print_standings,
 from loggos.cli.framework import DEFAULT_CLUSTER, ClusterOption, JsonOption
 from loggos.fleet.api.settings import settings_of
 from loggos.fleet.api.views import Details, Listing, Status, TaskView
-from loggos.fleet.measure.headroom import Headroom
+from loggos.fleet.state.headroom import Headroom
 from loggos.operations.capacity.headroom_client import ask_headroom
 from loggos.operations.workloads.logs import last_lines
 

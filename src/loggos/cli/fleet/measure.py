@@ -24,8 +24,8 @@ from loggos.host.signals import stop_signals
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient
     from loggos.fleet.measure.api import Progress
-    from loggos.fleet.measure.headroom import Headroom
-    from loggos.fleet.measure.results import Measurement
+    from loggos.fleet.state.headroom import Headroom
+    from loggos.fleet.state.measurements import Measurement
 
 RETRY_S: Final = 5.0  # an agent ends a measurement whose client is silent for longer
 DURATION: Final = WHOLE_SECONDS.within("30s", "1h")
@@ -90,7 +90,7 @@ def _run(api: FleetClient, service: str, paths: list[str], duration_s: int, as_j
 
 
 def _sentences(result: Measurement, headroom: Headroom) -> list[str]:
-    from loggos.fleet.measure.headroom import LIMITS, figure, rate
+    from loggos.fleet.state.headroom import LIMITS, figure, rate
 
     at_least = "at least " * result.is_lower_bound
     sentences = [f"One replica of {result.service} takes {at_least}{rate(result.requests_per_s)} within its objective."]

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from loggos.base.plurals import counted
 from loggos.cli.fleet import text
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 if TYPE_CHECKING:
     from loggos.fleet.api.views import ApplicationView, Applied, ChoiceView, MaintenanceView, Status
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 def release_settings(file: FleetFile) -> dict[str, Any]:
     """Return the arguments of `fleet.apply` that no specification has, so that they restart nothing. Raises InputError."""
-    from loggos.fleet.applications import is_released
     from loggos.fleet.choices.rules import is_lasting
     from loggos.fleet.fleet_file.pages import read_pages
+    from loggos.fleet.state.applications import is_released
 
     lasting = [spec.name for spec in file.specs if is_released(spec) and is_lasting(spec)]
     keeps = [name for name in lasting if "replicas" not in file.sections[name]]

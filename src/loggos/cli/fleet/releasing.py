@@ -18,7 +18,7 @@ from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import RETRY_PAUSE_S, FleetClient
 from loggos.fleet.api.views import ApplicationDetails, ApplicationView, ArtifactView, Details, Finding, LogCursor, ReleaseView
 from loggos.fleet.code.request import BUILD
-from loggos.fleet.workloads import RELEASE, scoped
+from loggos.fleet.specs.workloads import RELEASE, scoped
 from loggos.operations.workloads.logs import last_lines, read_logs
 
 OUTPUT_WAIT_MS: Final = 300  # between two reads of a running command's output

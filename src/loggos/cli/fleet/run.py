@@ -28,7 +28,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Details, Submission
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.workloads import Kind, Pairs, SecretRef, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, Pairs, SecretRef, WorkloadSpec
 from loggos.host.signals import stop_signals
 
 T = TypeVar("T")
@@ -127,7 +127,7 @@ def _environment(words: Sequence[str]) -> Pairs:
 
 
 def _with_folder(api: FleetClient, spec: WorkloadSpec, folder: Path) -> WorkloadSpec:
-    from loggos.operations.workloads.uploads import upload_folder
+    from loggos.operations.artifacts.uploads import upload_folder
 
     submit(api, spec, is_dry_run=True)  # A refusal should come before the upload.
     return msgspec.structs.replace(spec, code=upload_folder(folder, api, report=warn))

@@ -27,7 +27,7 @@ from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Details
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.workloads import Kind, LabelConstraint, SecretRef, Timing, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, LabelConstraint, SecretRef, Timing, WorkloadSpec
 from loggos.jobs.ledger.ledger import job_key
 from loggos.jobs.ledger.local import LocalBackend
 from loggos.jobs.records import JobError
@@ -166,7 +166,7 @@ def job_specs(job: str, code: str, options: Sequence[str], room: Reservation) ->
 
 def submit(api: FleetClient, job: str, specs: Sequence[WorkloadSpec], folder: Path | None) -> None:
     """Upload the job's folder, store its key, and start it. A job that has run before continues from its ledger."""
-    from loggos.operations.workloads.uploads import upload_folder
+    from loggos.operations.artifacts.uploads import upload_folder
 
     check_id(job)
     with closing(LocalBackend()) as local:

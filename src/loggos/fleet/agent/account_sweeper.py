@@ -13,7 +13,7 @@ from loggos.fleet.runner.settings import APPLICATION_PREFIX
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.client import RunnerClient
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 RETRY_S: Final = 30.0  # while the runner is absent, or still has a task of such an account
 

@@ -11,14 +11,14 @@ from loggos.base.ids import NO_NODE, Index, NodeId
 from loggos.base.interfaces import Environment, Log
 from loggos.base.state_machine import Command, Outcome
 from loggos.fleet.agent.messages import AgentMessages, Reply, Request
-from loggos.fleet.commands import AGENT, FLEET
+from loggos.fleet.state.commands import AGENT, FLEET
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.registrations.registration import RegistrationManager
 
 if TYPE_CHECKING:
-    from loggos.fleet.config import FleetConfig
+    from loggos.fleet.agent.config import FleetConfig
+    from loggos.fleet.machine.state_machine import FleetStateMachine
     from loggos.fleet.runner.interface import Runner
-    from loggos.fleet.state_machine import FleetStateMachine
     from loggos.node.config import NodeConfig
     from loggos.node.registrations.state_machine import MembersStateMachine
     from loggos.node.remote.client import RemoteLog

@@ -22,20 +22,19 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
-from loggos.fleet.agent.closed_ports import CLOSED_PORTS
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.agent.serving_revisions import asset_keys, serving_revisions
-from loggos.fleet.api.calls import FleetRight, Routes, allows
-from loggos.fleet.bounds import WORKLOADS_MAX
-from loggos.fleet.buckets import bucket_listings
+from loggos.fleet.agent.shifts import Shifts
 from loggos.fleet.choices.listings import page_listings
-from loggos.fleet.commands import Release
 from loggos.fleet.managed.registry import built_in
-from loggos.fleet.measure.shifts import Shifts
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.route_options import redirect_target
-from loggos.fleet.route_owners import claims, site_of, site_owners
-from loggos.fleet.table_rows import Task, TaskState, Workload
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.rules.buckets import bucket_listings
+from loggos.fleet.rules.route_owners import claims, site_of, site_owners
+from loggos.fleet.specs.bounds import WORKLOADS_MAX
+from loggos.fleet.specs.route_options import redirect_target
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.commands import Release
+from loggos.fleet.state.table_rows import Task, TaskState, Workload
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.registrations.state_machine import Location
 from loggos.protocols.service_watch import (
@@ -54,6 +53,7 @@ from loggos.security.task_logins import WORKLOAD_SUFFIX
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
 
+CLOSED_PORTS: Final = "closed_ports"  # the name of the request between agents
 OUTCOMES: Final = "outcomes"  # the request between agents for the counts of a service's replicas
 RETURN_S: Final = 3.0  # after the agent's start; a watcher that has no agent tries every second
 VANISH_S: Final = 5.0  # from a reply until a watcher that has not called again is forgotten

@@ -13,8 +13,8 @@ from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.settings import APPLICATION_PREFIX, HANG_MS, TASKS_ACCOUNT
-from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.table_rows import Task
 
 WARNINGS_PER_LEASE: Final = 15  # an exclusive task gets its stop signal this fraction of its lease before it is killed
 

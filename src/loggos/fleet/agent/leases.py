@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from loggos.fleet.runner.interface import RunnerUnavailableError
-from loggos.fleet.table_rows import Task, TaskState
+from loggos.fleet.state.table_rows import Task, TaskState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

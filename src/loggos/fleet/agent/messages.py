@@ -12,7 +12,7 @@ import msgspec
 from loggos.base.errors import LoggosError
 from loggos.base.ids import NodeId
 from loggos.base.interfaces import Environment, Log
-from loggos.fleet.commands import FLEET
+from loggos.fleet.state.commands import FLEET
 from loggos.node.log_listeners import BaseLogListener
 
 MESSAGE_BYTES_MAX: Final = 256 << 10  # they share the connections between nodes with the log

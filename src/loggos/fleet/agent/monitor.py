@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.commands import AGENT, CONDITIONS_LEVEL, Offer, Withhold
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.runner.interface import RunnerStatus, RunnerUnavailableError
-from loggos.fleet.table_rows import Condition, NodeOffer
+from loggos.fleet.state.commands import AGENT, CONDITIONS_LEVEL, Offer, Withhold
+from loggos.fleet.state.table_rows import Condition, NodeOffer
 from loggos.node.registrations.state_machine import RegistrationState
 
 if TYPE_CHECKING:

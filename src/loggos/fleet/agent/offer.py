@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from loggos.fleet.config import FleetConfig
-from loggos.fleet.table_rows import NodeOffer
+from loggos.fleet.agent.config import FleetConfig
+from loggos.fleet.state.table_rows import NodeOffer
 from loggos.host.disk import usable_bytes
 from loggos.node.config import NodeConfig
 

@@ -15,8 +15,8 @@ from loggos.base.errors import InputError
 from loggos.fleet.placement.decide import decide
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.placement.view import has_run_long
-from loggos.fleet.table_rows import TaskState
-from loggos.fleet.volume_rules import is_wanted
+from loggos.fleet.rules.volumes import is_wanted
+from loggos.fleet.state.table_rows import TaskState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -12,16 +12,16 @@ from urllib.parse import quote, unquote, urljoin, urlsplit
 
 from loggos.base.addresses import join_address
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.uses import split_check
-from loggos.fleet.workloads import READY_TCP
+from loggos.fleet.specs.uses import split_check
+from loggos.fleet.specs.workloads import READY_TCP
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.routes import ANY_HOST, Route, split_route
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
 
 PROBE_TIMEOUT_S: Final = 2.0
 PATIENT_TIMEOUT_S: Final = 5.0  # for ordinary pages, and for checks whose failure ends the task

@@ -28,15 +28,15 @@ from loggos.fleet.agent.monitor import RETRY_S, NodeMonitor
 from loggos.fleet.agent.probes import Probe, checks_of
 from loggos.fleet.agent.reports import DETAIL_CHARACTERS_MAX, ReportBudget, recorded_report, report_of
 from loggos.fleet.agent.trial import FRONT_PAGE, ServedRequests, front_page_problem, keep_trying
-from loggos.fleet.applications import is_release_command
-from loggos.fleet.commands import CONDITIONS_LEVEL, Adopt, Report, StopHung
-from loggos.fleet.dependencies import is_coming_up, why_unavailable
-from loggos.fleet.release_rules import commit_of_task
+from loggos.fleet.rules.dependencies import is_coming_up, why_unavailable
+from loggos.fleet.rules.releases import commit_of_task
+from loggos.fleet.rules.start_failures import is_node_failure
 from loggos.fleet.runner.interface import LastExit, Launch, RunnerStatus, RunnerUnavailableError, TaskStatus
-from loggos.fleet.start_failures import is_node_failure
-from loggos.fleet.table_rows import Cause, Exit, Task, TaskState
-from loggos.fleet.uses import WAITS_FOR
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.uses import WAITS_FOR
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
+from loggos.fleet.state.commands import CONDITIONS_LEVEL, Adopt, Report, StopHung
+from loggos.fleet.state.table_rows import Cause, Exit, Task, TaskState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -7,10 +7,10 @@ from typing import Final
 from msgspec.structs import asdict
 
 from loggos.fleet.agent.health import HealthCheck
-from loggos.fleet.commands import PortsReport, Report
 from loggos.fleet.runner.interface import TaskStatus
-from loggos.fleet.table_rows import Cause, Exit, Task
-from loggos.fleet.workloads import Ports
+from loggos.fleet.specs.workloads import Ports
+from loggos.fleet.state.commands import PortsReport, Report
+from loggos.fleet.state.table_rows import Cause, Exit, Task
 
 DETAIL_CHARACTERS_MAX: Final = 400  # of a text that a task's row stores
 REPORT_BURST: Final = 8  # reports of one task that may follow each other at once; a normal start needs two

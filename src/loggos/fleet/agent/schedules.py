@@ -17,13 +17,13 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
-from loggos.fleet.bounds import LIST_ITEMS_MAX, MISSED_RUNS_MAX
-from loggos.fleet.commands import StartRun
+from loggos.fleet.specs.bounds import LIST_ITEMS_MAX, MISSED_RUNS_MAX
+from loggos.fleet.state.commands import StartRun
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.table_rows import Workload
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.table_rows import Workload
+    from loggos.fleet.state.tables import FleetTables
 
 logger = logging.getLogger(__name__)
 

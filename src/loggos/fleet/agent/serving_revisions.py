@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.applications import ReleaseState
-from loggos.fleet.table_rows import Task, TaskState, Workload
+from loggos.fleet.state.applications import ReleaseState
+from loggos.fleet.state.table_rows import Task, TaskState, Workload
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 ASSETS_MS: Final = 24 * 3_600_000  # after a release's end, within which a replica that starts gets its assets
 DISK_SHARE: Final = 10  # the assets may take a replica's `disk` divided by this

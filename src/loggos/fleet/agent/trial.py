@@ -1,4 +1,4 @@
-"""Runs the trial of a replica on this node, and proposes the verdict. fleet/trials.py has the thresholds.
+"""Runs the trial of a replica on this node, and proposes the verdict. fleet/rules/trials.py has the thresholds.
 
 Each second, the replica is compared with the old ones in two ways: by its users' requests, as all nodes' proxies count them, and
 by its front page, which needs no users. Nothing is stored, so an agent that restarts begins the trial again.
@@ -17,9 +17,7 @@ from loggos.fleet.agent.endpoints import OUTCOMES
 from loggos.fleet.agent.health import HealthCheck
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.agent.probes import Check, Probe, checks_of
-from loggos.fleet.commands import EndTrial
-from loggos.fleet.table_rows import RolloutState, Task
-from loggos.fleet.trials import (
+from loggos.fleet.rules.trials import (
     STALL_MS,
     Sample,
     can_fail_release,
@@ -29,7 +27,9 @@ from loggos.fleet.trials import (
     lone_failure,
     traffic_failure,
 )
-from loggos.fleet.workloads import READY_TCP
+from loggos.fleet.specs.workloads import READY_TCP
+from loggos.fleet.state.commands import EndTrial
+from loggos.fleet.state.table_rows import RolloutState, Task
 from loggos.protocols.service_watch import Outcomes
 
 FRONT_PAGE: Final = "front_page"  # the request between agents for `front_page_problem`

@@ -19,7 +19,7 @@ from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
 
 logger = logging.getLogger("loggos.fleet")
 

@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.api.calls import FleetRight, allows, require, require_submit
+from loggos.fleet.agent.calls import FleetRight, allows, require, require_submit
 from loggos.fleet.api.views import Refusal
-from loggos.fleet.applications import prefix_of, scope_of
-from loggos.fleet.buckets import is_preview_bucket, preview_bucket
 from loggos.fleet.managed.registry import is_database, managed_of
-from loggos.fleet.release_rules import left_out
 from loggos.fleet.removal.losses import losses
-from loggos.fleet.route_owners import site_of
-from loggos.fleet.table_rows import FleetNode, Revision, VolumeState
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.volume_rules import is_wanted
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.rules.buckets import is_preview_bucket, preview_bucket
+from loggos.fleet.rules.releases import left_out
+from loggos.fleet.rules.route_owners import site_of
+from loggos.fleet.rules.volumes import is_wanted
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import prefix_of, scope_of
+from loggos.fleet.state.table_rows import FleetNode, Revision, VolumeState
+from loggos.fleet.state.tables import FleetTables
 from loggos.node.api import ApiError, Call
 from loggos.protocols.routes import Route
 from loggos.security.access import AccessControl

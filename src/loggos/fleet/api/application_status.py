@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from loggos.fleet.api.calls import FleetRight, allows
+from loggos.fleet.agent.calls import FleetRight, allows
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import status_of
 from loggos.fleet.api.views import (
@@ -18,14 +18,14 @@ from loggos.fleet.api.views import (
     WorkloadChange,
 )
 from loggos.fleet.api.workload_rows import rows_of
-from loggos.fleet.applications import Application, AppRelease, ReleaseState, prefix_of
-from loggos.fleet.code.artifacts import artifacts_of
 from loggos.fleet.controller.releases import unfinished_services
-from loggos.fleet.dependencies import awaited_services
-from loggos.fleet.release_rules import command_of, is_command_busy
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import RolloutState, TaskState
-from loggos.fleet.workloads import RELEASE, scoped
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.dependencies import awaited_services
+from loggos.fleet.rules.releases import command_of, is_command_busy
+from loggos.fleet.specs.workloads import RELEASE, scoped
+from loggos.fleet.state.applications import Application, AppRelease, ReleaseState, prefix_of
+from loggos.fleet.state.artifacts import artifacts_of
+from loggos.fleet.state.table_rows import RolloutState, TaskState
 from loggos.security.grants import Principal
 
 

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from loggos.fleet.agent.closed_ports import with_closed_ports
+from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import application_view, release_changes, release_view
-from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.api.choices import ChoiceApi, OfApplication
+from loggos.fleet.api.closed_ports import with_closed_ports
 from loggos.fleet.api.environments import promotable
 from loggos.fleet.api.maintenance import MaintenanceCheck
 from loggos.fleet.api.views import ApplicationDetails, ApplicationListing, Promotable, ReleaseChanges, ReleaseView
-from loggos.fleet.applications import Application, RevertApplication, StopApplication, prefix_of
-from loggos.fleet.release_rules import revert_target
-from loggos.fleet.removal.commands import RevertKeepingSecrets
+from loggos.fleet.rules.releases import revert_target
+from loggos.fleet.state.applications import Application, RevertApplication, StopApplication, prefix_of
+from loggos.fleet.state.removal_commands import RevertKeepingSecrets
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:

@@ -6,27 +6,27 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from loggos.fleet.agent.calls import FleetRight, Routes, commit, require
 from loggos.fleet.api.admission import require_rights_to_run
 from loggos.fleet.api.application_status import maintenance_view, release_view
-from loggos.fleet.api.calls import FleetRight, Routes, commit, require
 from loggos.fleet.api.status import choice_view
 from loggos.fleet.api.views import Applied, MaintenanceView, ReleaseView, Submission
 from loggos.fleet.api.workload_rows import find_rows
-from loggos.fleet.applications import Deploy, prefix_of
-from loggos.fleet.choices.rows import Pages, Resume, SetMaintenance, StartApplication
 from loggos.fleet.choices.rules import choices_of, outlasts
-from loggos.fleet.commands import Apply
 from loggos.fleet.proxy.needed import missing_proxy
-from loggos.fleet.release_rules import declared_replicas
-from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.rules.releases import declared_replicas
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import Deploy, prefix_of
+from loggos.fleet.state.choices import Pages, Resume, SetMaintenance, StartApplication
+from loggos.fleet.state.commands import Apply
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.api.maintenance import MaintenanceCheck
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 
 class OfWorkload(Arguments, frozen=True):

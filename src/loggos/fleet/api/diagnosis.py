@@ -12,15 +12,15 @@ from msgspec.structs import replace
 
 from loggos.fleet.api.views import Finding
 from loggos.fleet.api.workload_rows import WorkloadRows
-from loggos.fleet.constraints import admits
 from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.trials import CRASHED, healthy_ms
+from loggos.fleet.rules.volumes import empty_start_advice
 from loggos.fleet.runner.interface import DISK_LIMIT_EXCEEDED, VOLUME_MISSING
 from loggos.fleet.runner.missing_programs import missing_program
-from loggos.fleet.table_rows import Cause, Condition, Exit, FleetNode, RolloutState, RunState, Task, TaskState
-from loggos.fleet.trials import CRASHED, healthy_ms
-from loggos.fleet.uses import WAITS_FOR, split_check
-from loggos.fleet.volume_rules import empty_start_advice
-from loggos.fleet.workloads import READY_TCP, REMOVED_SUFFIX, WorkloadSpec
+from loggos.fleet.specs.uses import WAITS_FOR, split_check
+from loggos.fleet.specs.workloads import READY_TCP, REMOVED_SUFFIX, WorkloadSpec
+from loggos.fleet.state.table_rows import Cause, Condition, Exit, FleetNode, RolloutState, RunState, Task, TaskState
 from loggos.host.signals import describe_exit_code
 from loggos.protocols.routes import split_route
 

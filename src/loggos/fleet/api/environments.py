@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.base.errors import ConfigError
-from loggos.fleet.api.calls import FleetRight, allows, require
+from loggos.fleet.agent.calls import FleetRight, allows, require
 from loggos.fleet.api.views import Promotable, Refusal
-from loggos.fleet.applications import COPY_OF, AppRelease, Deploy, Environment, ReleaseState, prefix_of
-from loggos.fleet.code.artifacts import pinned_code, pinned_variables
-from loggos.fleet.projects import is_same_project
-from loggos.fleet.release_rules import specs_of, with_implied_secrets
-from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.table_rows import Secret
-from loggos.fleet.workloads import WorkloadSpec, scoped
+from loggos.fleet.rules.projects import is_same_project
+from loggos.fleet.rules.releases import specs_of, with_implied_secrets
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec, scoped
+from loggos.fleet.state.applications import COPY_OF, AppRelease, Deploy, Environment, ReleaseState, prefix_of
+from loggos.fleet.state.artifacts import pinned_code, pinned_variables
+from loggos.fleet.state.table_rows import Secret
 from loggos.node.api import ApiError, Call
 from loggos.node.feature_levels import level_not_active_error
 from loggos.security.sealing import NONCE_BYTES, seal, unseal

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
-from loggos.fleet.api.calls import FleetRight, Routes, allows, require
-from loggos.fleet.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.agent.calls import FleetRight, Routes, allows, require
 from loggos.fleet.impact.inputs import ClusterState, Member
 from loggos.fleet.managed.registry import BUILT_IN, built_in
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
-from loggos.fleet.release_rules import declared_replicas
-from loggos.fleet.validation import queue_problem, spec_problem
-from loggos.fleet.workloads import QueueSpec, WorkloadSpec
+from loggos.fleet.rules.releases import declared_replicas
+from loggos.fleet.rules.validation import queue_problem, spec_problem
+from loggos.fleet.specs.bounds import APPLY_SPECS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.membership.nodes import current_nodes
 

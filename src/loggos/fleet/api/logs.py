@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
+from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import FleetRight, Routes, WaitMs
 from loggos.fleet.api.views import LogCursor, Logs, Output
 from loggos.fleet.api.workload_rows import WorkloadRows, find_rows
 from loggos.fleet.runner.interface import LogChunk, RunnerUnavailableError
-from loggos.fleet.table_rows import Cause, RunState, Task, TaskState
+from loggos.fleet.state.table_rows import Cause, RunState, Task, TaskState
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:

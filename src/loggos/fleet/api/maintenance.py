@@ -15,8 +15,8 @@ from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.views import ApplicationView, MaintenanceView
 from loggos.fleet.objectives.probes import is_maintenance_page, proxy_of, response_head
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.route_owners import claims
-from loggos.fleet.table_rows import Task
+from loggos.fleet.rules.route_owners import claims
+from loggos.fleet.state.table_rows import Task
 from loggos.protocols.routes import split_route
 from loggos.protocols.service_watch import PROBE_FIELD
 

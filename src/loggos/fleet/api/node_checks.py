@@ -20,13 +20,13 @@ from loggos.fleet.api.views import Refusal, Submission
 from loggos.fleet.fleet_file.levels import later_setting
 from loggos.fleet.history.recorder import ask_all
 from loggos.fleet.managed.registry import built_in, is_database, managed_of
-from loggos.fleet.spec_levels import SPEC_LEVEL
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.levels import SPEC_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.api.calls import FleetRoute, Routes
+    from loggos.fleet.agent.calls import FleetRoute, Routes
     from loggos.fleet.api.workloads import Submit
     from loggos.node.api import Call
 

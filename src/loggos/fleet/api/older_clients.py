@@ -11,8 +11,8 @@ from typing import Any, Final
 import msgspec
 
 from loggos.fleet.fleet_file.levels import LATER_FIELDS
-from loggos.fleet.spec_levels import LEVEL_5_FIELDS
-from loggos.fleet.workloads import Signal
+from loggos.fleet.specs.levels import LEVEL_5_FIELDS
+from loggos.fleet.specs.workloads import Signal
 
 # By route, the key of the result that has such records.
 _RECORDS: Final = {"fleet.show": "spec", "fleet.node": "offer", "plan.inputs": "tables"}

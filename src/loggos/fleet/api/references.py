@@ -8,12 +8,12 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.release_rules import with_implied_secrets
-from loggos.fleet.uses import REFERENCE, address_variables, variable_prefix
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.rules.releases import with_implied_secrets
+from loggos.fleet.specs.uses import REFERENCE, address_variables, variable_prefix
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 WARNINGS_MAX: Final = 10
 _NODE_VARIABLES: Final = ("PATH", "LANG", "VIRTUAL_ENV", "FORWARDED_ALLOW_IPS")

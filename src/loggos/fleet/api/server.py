@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, Final
 from loggos.base.addresses import join_address
 from loggos.base.errors import InputError, NotReadyError, OverloadedError
 from loggos.base.polling import poll_until
+from loggos.fleet.agent.calls import CHANGING, FleetRight, Routes, allows, require
+from loggos.fleet.agent.config import API
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import CHANGING, FleetRight, Routes, allows, require
 from loggos.fleet.api.older_clients import for_older_client
-from loggos.fleet.applications import prefix_of
-from loggos.fleet.commands import AGENT
-from loggos.fleet.config import API
 from loggos.fleet.runner.interface import RunnerUnavailableError
+from loggos.fleet.state.applications import prefix_of
+from loggos.fleet.state.commands import AGENT
 from loggos.node.api import (
     STATUSES,
     ApiError,

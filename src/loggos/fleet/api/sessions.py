@@ -15,23 +15,23 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from loggos.fleet.agent.calls import FleetRight, Routes, commit, require
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.admission import impossible_resources
-from loggos.fleet.api.calls import FleetRight, Routes, commit, require
 from loggos.fleet.api.status import details_of
 from loggos.fleet.api.workload_rows import WorkloadRows, find_rows, named_application, rows_of
-from loggos.fleet.applications import prefix_of
-from loggos.fleet.bounds import NAME_CHARS_MAX
-from loggos.fleet.commands import Apply, Stop
 from loggos.fleet.controller.step import describe_exit
 from loggos.fleet.fleet_file.key import Heir
 from loggos.fleet.fleet_file.keys import inherited
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.interface import SESSION_CHUNK_BYTES, SESSION_WAIT_S
-from loggos.fleet.spec_levels import CAPACITY_LEVEL, SPEC_LEVEL
-from loggos.fleet.table_rows import Cause, Revision, TaskState
-from loggos.fleet.uses import variable_prefix
-from loggos.fleet.workloads import Kind, Session, WorkloadSpec, scoped
+from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.fleet.specs.levels import CAPACITY_LEVEL, SPEC_LEVEL
+from loggos.fleet.specs.uses import variable_prefix
+from loggos.fleet.specs.workloads import Kind, Session, WorkloadSpec, scoped
+from loggos.fleet.state.applications import prefix_of
+from loggos.fleet.state.commands import Apply, Stop
+from loggos.fleet.state.table_rows import Cause, Revision, TaskState
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 

@@ -11,9 +11,9 @@ from loggos.fleet.agent.holds import Hold
 from loggos.fleet.api.diagnosis import NOT_FOUND, describe_exit, diagnose
 from loggos.fleet.api.views import ChangeView, ChoiceView, Details, Finding, RevisionView, RunView, Status, TaskView
 from loggos.fleet.api.workload_rows import WorkloadRows
-from loggos.fleet.choices.rows import Choice
 from loggos.fleet.controller.replicas import REPLACED
-from loggos.fleet.table_rows import Cause, RolloutState, Run, RunState, Task, TaskState
+from loggos.fleet.state.choices import Choice
+from loggos.fleet.state.table_rows import Cause, RolloutState, Run, RunState, Task, TaskState
 
 NOT_SCALING: Final = "not_scaling"  # the kinds of the findings about the autoscaler
 CANNOT_SCALE: Final = "cannot_scale"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from loggos.fleet.applications import Environment, GitCommit
-from loggos.fleet.table_rows import NodeOffer
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import Environment, GitCommit
+from loggos.fleet.state.table_rows import NodeOffer
 
 
 class View(msgspec.Struct, frozen=True):

@@ -7,18 +7,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from loggos.fleet.api.calls import FleetRight, allows
-from loggos.fleet.applications import is_release_command
-from loggos.fleet.choices.rows import Choice
+from loggos.fleet.agent.calls import FleetRight, allows
 from loggos.fleet.choices.rules import choices_of, what_to_start
-from loggos.fleet.constraints import is_open_to
-from loggos.fleet.dependencies import leaving_users, why_unavailable
-from loggos.fleet.table_rows import Change, FleetNode, Revision, Run, RunState, Task, TaskState, Workload
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.rules.constraints import is_open_to
+from loggos.fleet.rules.dependencies import leaving_users, why_unavailable
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
+from loggos.fleet.state.choices import Choice
+from loggos.fleet.state.table_rows import Change, FleetNode, Revision, Run, RunState, Task, TaskState, Workload
 from loggos.node.api import ApiError, Call
 
 if TYPE_CHECKING:
-    from loggos.fleet.state_machine import FleetStateMachine
+    from loggos.fleet.machine.state_machine import FleetStateMachine
 
 
 @dataclass(frozen=True, slots=True)

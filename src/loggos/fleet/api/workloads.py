@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
-from loggos.fleet.agent.closed_ports import with_closed_ports
+from loggos.fleet.agent.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.agent.holds import holds_of
 from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.admission import (
@@ -23,14 +23,26 @@ from loggos.fleet.api.admission import (
     with_inherited_roles,
 )
 from loggos.fleet.api.applications import WATCH_PAUSE_S, ApplicationApi
-from loggos.fleet.api.calls import FleetRight, Routes, WaitMs, allows, commit, require, require_submit
 from loggos.fleet.api.choices import with_choices, with_settings, with_warnings
+from loggos.fleet.api.closed_ports import with_closed_ports
 from loggos.fleet.api.environments import Variation
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.status import details_of, status_of, task_view, with_hold
 from loggos.fleet.api.views import Applied, Details, Listing, NodeDetails, PlacedTask, Refusal, RevisionDetails, Submission
 from loggos.fleet.api.workload_rows import find_rows, named_application, rows_of
-from loggos.fleet.applications import (
+from loggos.fleet.fleet_file.levels import needed_level
+from loggos.fleet.machine.handlers.workloads import RejectedKeyError
+from loggos.fleet.managed.registry import BUILT_IN
+from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.proxy.needed import missing_proxy
+from loggos.fleet.rules.buckets import public_changes
+from loggos.fleet.rules.projects import is_same_project, merged
+from loggos.fleet.rules.releases import declared_replicas, left_out, needs_command, owned_names, owners_term
+from loggos.fleet.rules.route_owners import site_owners
+from loggos.fleet.specs.bounds import APPLY_SPECS_MAX
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import Kind, QueueSpec, WorkloadSpec
+from loggos.fleet.state.applications import (
     APPLICATIONS_LEVEL,
     Deploy,
     Environment,
@@ -41,21 +53,9 @@ from loggos.fleet.applications import (
     prefix_of,
     scope_of,
 )
-from loggos.fleet.bounds import APPLY_SPECS_MAX
-from loggos.fleet.buckets import public_changes
-from loggos.fleet.choices.rows import Pages
-from loggos.fleet.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
-from loggos.fleet.fleet_file.levels import needed_level
-from loggos.fleet.handlers.workloads import RejectedKeyError
-from loggos.fleet.managed.registry import BUILT_IN
-from loggos.fleet.projects import is_same_project, merged
-from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.proxy.needed import missing_proxy
-from loggos.fleet.release_rules import declared_replicas, left_out, needs_command, owned_names, owners_term
-from loggos.fleet.route_owners import site_owners
-from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.table_rows import Workload
-from loggos.fleet.workloads import Kind, QueueSpec, WorkloadSpec
+from loggos.fleet.state.choices import Pages
+from loggos.fleet.state.commands import CONDITIONS_LEVEL, Apply, Restart, Revert, Scale, StartRun, Stop
+from loggos.fleet.state.table_rows import Workload
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from loggos.fleet.applications import prefix_of
-from loggos.fleet.choices.rows import Pages
-from loggos.fleet.release_rules import intended_release
+from loggos.fleet.rules.releases import intended_release
+from loggos.fleet.state.applications import prefix_of
+from loggos.fleet.state.choices import Pages
 from loggos.protocols.service_watch import ServiceListing, SitePages
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 
 def page_listings(tables: FleetTables) -> Iterator[ServiceListing]:

@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.applications import is_release_command
-from loggos.fleet.choices.rows import Choice, Pages
 from loggos.fleet.managed.registry import is_database
-from loggos.fleet.release_rules import allowed_replicas, declared_replicas, intended_release
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.rules.releases import allowed_replicas, declared_replicas, intended_release
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
+from loggos.fleet.state.choices import Choice, Pages
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
-    from loggos.fleet.table_rows import Change, Workload
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.table_rows import Change, Workload
+    from loggos.fleet.state.tables import FleetTables
 
 AUTOSCALER: Final = "autoscaler"  # in a workload's history
 

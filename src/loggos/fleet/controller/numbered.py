@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.fleet.constraints import admits
-from loggos.fleet.controller.commands import NewTask
 from loggos.fleet.controller.replicas import Replicas, State
 from loggos.fleet.controller.step import Step
-from loggos.fleet.room import Room
-from loggos.fleet.table_rows import Condition, Task
-from loggos.fleet.volume_rules import VolumeLayout, replicas_down, why_waiting
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.room import Room
+from loggos.fleet.rules.volumes import VolumeLayout, replicas_down, why_waiting
+from loggos.fleet.state.controller_commands import NewTask
+from loggos.fleet.state.table_rows import Condition, Task
 
 MAINTENANCE_WAIT_MS: Final = 120_000  # for another replica to get ready, as after the previous node's maintenance
 _SURPLUS: Final = "the service has more replicas than it needs"

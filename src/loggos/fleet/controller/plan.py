@@ -11,19 +11,19 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
 from loggos.base.state_machine import Command
-from loggos.fleet.applications import scope_of
-from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.controller.commands import CreateTasks, Doubt, EndDrain, Halt, Prune
 from loggos.fleet.controller.previews import plan_expiries
 from loggos.fleet.controller.rebalancing import plan_move
 from loggos.fleet.controller.releases import plan_application
 from loggos.fleet.controller.runs import RunPlanner, latest_attempts
 from loggos.fleet.controller.services import MAINTENANCE_BUILD_MS, ServicePlanner
 from loggos.fleet.controller.step import RECHECK_MS, Step
-from loggos.fleet.dependencies import leaving_users
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import FleetNode, Run, RunState, Task, TaskState
-from loggos.fleet.workloads import Kind
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.dependencies import leaving_users
+from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import Kind
+from loggos.fleet.state.applications import scope_of
+from loggos.fleet.state.controller_commands import CreateTasks, Doubt, EndDrain, Halt, Prune
+from loggos.fleet.state.table_rows import FleetNode, Run, RunState, Task, TaskState
 
 ADOPT_MS_MAX: Final = 30_000  # for a live agent to adopt a task that was placed on its node; it normally takes one commit
 WATCHERS_MOVE_MS: Final = 3_000  # for the pools that followed the agent of a node that has shut down to call another one

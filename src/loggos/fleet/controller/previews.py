@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Final
 
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.removal.commands import DestroyApplication
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.removal_commands import DestroyApplication
 
 EXPIRY: Final = "expiry of previews"  # in place of a user
 

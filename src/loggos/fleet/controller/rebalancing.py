@@ -11,12 +11,12 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from loggos.fleet.constraints import admits
-from loggos.fleet.controller.commands import CreateTasks, NewTask
-from loggos.fleet.room import Room
-from loggos.fleet.table_rows import FleetNode, RolloutState, Task, TaskState, Workload
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import Kind, Resources
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.room import Room
+from loggos.fleet.specs.workloads import Kind, Resources
+from loggos.fleet.state.controller_commands import CreateTasks, NewTask
+from loggos.fleet.state.table_rows import FleetNode, RolloutState, Task, TaskState, Workload
+from loggos.fleet.state.tables import FleetTables
 
 SETTLE_MS: Final = 10_000  # for which a node must have been back, so that one that keeps failing gets nothing
 WINDOW_MS: Final = 30 * 60_000  # after which nothing moves to it, so that later changes restart no unrelated replica

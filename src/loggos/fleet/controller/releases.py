@@ -25,14 +25,14 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from loggos.base.state_machine import Command
-from loggos.fleet.applications import AdvanceRelease, Application, AppRelease, DropApplication, ReleaseState
 from loggos.fleet.controller.step import describe_exit
-from loggos.fleet.dependencies import awaited_services, members_to_start
-from loggos.fleet.release_rules import due_command, is_command_busy
-from loggos.fleet.table_rows import RolloutState, RunState, Workload
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.trials import CRASHED, can_fail_release
-from loggos.fleet.workloads import RELEASE, scoped
+from loggos.fleet.rules.dependencies import awaited_services, members_to_start
+from loggos.fleet.rules.releases import due_command, is_command_busy
+from loggos.fleet.rules.trials import CRASHED, can_fail_release
+from loggos.fleet.specs.workloads import RELEASE, scoped
+from loggos.fleet.state.applications import AdvanceRelease, Application, AppRelease, DropApplication, ReleaseState
+from loggos.fleet.state.table_rows import RolloutState, RunState, Workload
+from loggos.fleet.state.tables import FleetTables
 
 
 class Transition(NamedTuple):

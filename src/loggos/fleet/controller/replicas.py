@@ -23,7 +23,7 @@ from typing import Final
 
 from loggos.fleet.controller.step import Step
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.table_rows import Task, TaskState
+from loggos.fleet.state.table_rows import Task, TaskState
 
 REPLACED: Final = "replaced by revision"  # begins the reason for which an outdated replica is stopped
 FINISHING_AFTER_MS: Final = 3_000  # a replica that takes longer to stop is taken to be finishing a job

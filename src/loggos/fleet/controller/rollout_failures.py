@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.fleet.constraints import admits
 from loggos.fleet.controller.numbered import next_to_update, update_obstacle
 from loggos.fleet.controller.replicas import Replicas, State
 from loggos.fleet.controller.step import Step, describe_exit
-from loggos.fleet.table_rows import Cause, RolloutState, Task, TaskState
-from loggos.fleet.trials import CRASHED
-from loggos.fleet.volume_rules import why_waiting
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.trials import CRASHED
+from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.state.table_rows import Cause, RolloutState, Task, TaskState
 
 RESTARTS_MAX: Final = 3  # of a replica during its rollout; a crash loop need not wait for `start_ms` to be reverted
 PREPARE_MS_MAX: Final = 15 * 60_000  # for a node to build an environment, which may compile large packages

@@ -14,11 +14,11 @@ replicas.py has the states of single replicas, services.py replaces them, and ro
 
 from __future__ import annotations
 
-from loggos.fleet.controller.commands import FailRollout, FinishRollout
 from loggos.fleet.controller.replicas import Replicas, State
 from loggos.fleet.controller.rollout_failures import first_failure, held_by_volume
 from loggos.fleet.controller.step import Step
-from loggos.fleet.table_rows import RolloutState, Task, TaskState
+from loggos.fleet.state.controller_commands import FailRollout, FinishRollout
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState
 
 
 class RolloutPlanner:

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from loggos.fleet.applications import is_release_command
-from loggos.fleet.bounds import backoff_ms
-from loggos.fleet.controller.commands import EndRun, NewTask, SupersedeRun
 from loggos.fleet.controller.step import Step, describe_exit
-from loggos.fleet.room import can_restart_gang
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, Run, Task, TaskState
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.room import can_restart_gang
+from loggos.fleet.specs.bounds import backoff_ms
+from loggos.fleet.state.applications import is_release_command
+from loggos.fleet.state.controller_commands import EndRun, NewTask, SupersedeRun
+from loggos.fleet.state.table_rows import Cause, Run, Task, TaskState
 
 SESSION_PENDING_MS_MAX: Final = 30_000
 # The other causes are the fleet's doing, so they use up no retry.

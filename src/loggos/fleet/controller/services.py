@@ -16,8 +16,6 @@ from collections.abc import Sequence
 from itertools import chain, repeat
 from typing import Final
 
-from loggos.fleet.constraints import admits
-from loggos.fleet.controller.commands import NewTask
 from loggos.fleet.controller.numbered import NumberedPlanner
 from loggos.fleet.controller.rebalancing import moves_among
 from loggos.fleet.controller.replicas import Replicas, State
@@ -25,8 +23,10 @@ from loggos.fleet.controller.rollout_failures import RESTARTS_MAX, start_failure
 from loggos.fleet.controller.rollouts import RolloutPlanner
 from loggos.fleet.controller.step import Step
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.room import Room
-from loggos.fleet.table_rows import Condition, FleetNode, Task, TaskState
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.room import Room
+from loggos.fleet.state.controller_commands import NewTask
+from loggos.fleet.state.table_rows import Condition, FleetNode, Task, TaskState
 
 SHUTDOWN_WAIT_MS: Final = 20_000  # for a successor; it leaves 10 s of the runner's HANDOVER_MS for requests to finish
 MAINTENANCE_BUILD_MS: Final = 60_000  # for a successor's environment, on top of its `start_ms`

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from loggos.base.state_machine import Command
-from loggos.fleet.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
-from loggos.fleet.constraints import admits, candidate_nodes
-from loggos.fleet.controller.commands import CreateTasks, Lose, NewTask, Retire, RetireInTurn
-from loggos.fleet.room import Room
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Cause, FleetNode, Task, TaskState, Workload
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.constraints import admits, candidate_nodes
+from loggos.fleet.rules.room import Room
+from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.controller_commands import CreateTasks, Lose, NewTask, Retire, RetireInTurn
+from loggos.fleet.state.table_rows import Cause, FleetNode, Task, TaskState, Workload
 
 RECHECK_MS: Final = 5_000  # for a workload that waits for room, which the rows of other workloads hold
 

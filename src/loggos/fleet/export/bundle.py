@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import is_release_command
 from loggos.fleet.export.dialect import object_name, workload_name
 from loggos.fleet.export.differences import Difference, differences
 from loggos.fleet.export.dockerfile import dockerfile, dockerignore
@@ -20,7 +19,8 @@ from loggos.fleet.export.yaml_text import to_yaml
 from loggos.fleet.fleet_file.reader import FleetFile, Source
 from loggos.fleet.fleet_file.values import shown
 from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
 from loggos.lib.tabular.text import describe_error
 
 MANIFESTS_NAME: Final = "kubernetes.yaml"

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from loggos.fleet.scheduler.specs import Match
-from loggos.fleet.workloads import Kind, LabelConstraint, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, LabelConstraint, WorkloadSpec
 
 Manifest = dict[str, object]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from loggos.fleet.applications import is_release_command
 from loggos.fleet.code.archive import LOCK_NAME
 from loggos.fleet.export import dialect
 from loggos.fleet.export.manifests import CPU_PERCENT, LAG_METRIC, REQUESTS_METRIC, WINDOW_S_MAX
@@ -17,8 +16,9 @@ from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import shown
 from loggos.fleet.managed.registry import UNMANAGED, is_database, managed_of
-from loggos.fleet.uses import REFERENCE, variable_prefix
-from loggos.fleet.workloads import Kind, Signal, WorkloadSpec
+from loggos.fleet.specs.uses import REFERENCE, variable_prefix
+from loggos.fleet.specs.workloads import Kind, Signal, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
 from loggos.protocols.routes import split_route
 
 _FIRST_KEYS: Final = (  # the order in which keys are reported; any other follows these

@@ -6,7 +6,7 @@ from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, is_ingress_host, is_label_value, object_name, schedule, workload_name
 from loggos.fleet.export.pods import claim_name, pod_ports, seconds, selector, service_ports, takes_requests
-from loggos.fleet.workloads import Autoscale, Kind, Signal, WorkloadSpec
+from loggos.fleet.specs.workloads import Autoscale, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
 REQUESTS_METRIC: Final = "http_requests_in_flight"

@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from loggos.fleet.agent.trusted_proxies import needs_list
-from loggos.fleet.applications import INSTALLER_PREFIX, prefix_of
 from loggos.fleet.export.dialect import Manifest, label_key, literal, node_label, node_requirement, object_name, workload_name
 from loggos.fleet.fleet_file.values import SHELL
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.runner.arguments import expand
 from loggos.fleet.runner.interface import ALLOWED_PROXIES
-from loggos.fleet.uses import REFERENCE, address_variables, split_check, variable_prefix
-from loggos.fleet.workloads import READY_TCP, Kind, Resources, VolumeSpec, WorkloadSpec
+from loggos.fleet.specs.uses import REFERENCE, address_variables, split_check, variable_prefix
+from loggos.fleet.specs.workloads import READY_TCP, Kind, Resources, VolumeSpec, WorkloadSpec
+from loggos.fleet.state.applications import INSTALLER_PREFIX, prefix_of
 from loggos.protocols.routes import split_route
 
 PORT: Final = 8000  # where a workload has no fixed one; each pod has an address of its own

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import scope_of
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_name, parse_ready, parse_text, shown
-from loggos.fleet.uses import PORT_NAME, PORT_NAME_RULE, split_check
-from loggos.fleet.workloads import Pairs, scoped
+from loggos.fleet.specs.uses import PORT_NAME, PORT_NAME_RULE, split_check
+from loggos.fleet.specs.workloads import Pairs, scoped
+from loggos.fleet.state.applications import scope_of
 
 
 def read_ports(section: Section) -> tuple[str, ...]:

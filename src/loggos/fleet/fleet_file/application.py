@@ -9,15 +9,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.bounds import NAME_CHARS_MAX
 from loggos.fleet.fleet_file.keys import SHARED_KEYS, TASK_KEYS
 from loggos.fleet.fleet_file.logs import read_retention
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import each as list_of
 from loggos.fleet.fleet_file.values import parse_command, parse_name, parse_text
 from loggos.fleet.managed.registry import BUILT_IN, is_database
-from loggos.fleet.secrets.variables import is_variable, variable_problem
-from loggos.fleet.workloads import RELEASE, LogRetention, SecretRef, WorkloadSpec, scoped
+from loggos.fleet.rules.secret_variables import is_variable, variable_problem
+from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.fleet.specs.workloads import RELEASE, LogRetention, SecretRef, WorkloadSpec, scoped
 
 PAGE_KEYS: Final = ("maintenance_page", "error_page")  # in the order of the fields of Pages; pages.py reads them
 APPLICATION_KEYS: Final = ("name", "release", "build", "build_variables", "logs", *PAGE_KEYS)

@@ -8,7 +8,7 @@ from typing import Final
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import each, parse_text, shown
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 FOLDERS_MAX: Final = 16
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from loggos.fleet.bounds import COUNT_MAX
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_cpu, parse_duration, parse_flag, parse_text
-from loggos.fleet.workloads import Autoscale, Signal
+from loggos.fleet.specs.bounds import COUNT_MAX
+from loggos.fleet.specs.workloads import Autoscale, Signal
 
 TARGET_MAX: Final = 10**12  # requests or records per replica: far more than any, and well within 64 bits
 _SIGNALS: Final = {"objective": Signal.OBJECTIVE, "cpu": Signal.CPU, "requests": Signal.REQUESTS, "lag": Signal.LAG}

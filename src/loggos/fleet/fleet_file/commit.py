@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import GitCommit
 from loggos.fleet.code.folder import list_folder
+from loggos.fleet.state.applications import GitCommit
 
 if TYPE_CHECKING:
     from loggos.fleet.fleet_file.reader import FleetFile

@@ -7,8 +7,8 @@ from functools import partial
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_variable, parse_word, shown
-from loggos.fleet.secrets.variables import variable_problem
-from loggos.fleet.workloads import Pairs, SecretRef
+from loggos.fleet.rules.secret_variables import variable_problem
+from loggos.fleet.specs.workloads import Pairs, SecretRef
 
 
 def read_environment(section: Section) -> Pairs:

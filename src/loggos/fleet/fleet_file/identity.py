@@ -1,4 +1,4 @@
-"""Collects the marks by which the cluster recognises the project of a fleet file (fleet/projects.py)."""
+"""Collects the marks by which the cluster recognises the project of a fleet file (fleet/rules/projects.py)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import Project
 from loggos.fleet.code.archive import Member
 from loggos.fleet.code.folder import list_folder
 from loggos.fleet.fleet_file.reader import FleetFile
 from loggos.fleet.managed.registry import BUILT_IN
-from loggos.fleet.projects import Mark
+from loggos.fleet.rules.projects import Mark
+from loggos.fleet.state.applications import Project
 
 MARKS_MAX: Final = 32  # of one kind; all kinds together stay within PROJECT_BYTES_MAX
 LABEL_CHARS_MAX: Final = 150

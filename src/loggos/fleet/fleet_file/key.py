@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 # A template for the field's value, which gives "" for a zero value; or a function, which returns None to leave its label out.
 Words = str | Callable[[WorkloadSpec], str | None]

@@ -8,8 +8,6 @@ from functools import partial
 from typing import Final
 
 from loggos.base.errors import InputError
-from loggos.fleet.bounds import COUNT_MAX, GPUS_MAX
-from loggos.fleet.buckets import bucket_problem, bucket_url_problem, public_patterns, public_problem
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.addresses import read_check, read_ports, read_used_roles, read_uses
 from loggos.fleet.fleet_file.assets import assets_words, read_assets
@@ -31,11 +29,13 @@ from loggos.fleet.fleet_file.values import (
 )
 from loggos.fleet.fleet_file.volumes import read_volumes, volume_words
 from loggos.fleet.managed.registry import WITH_TABLES, managed_of
-from loggos.fleet.objectives.goal import goal_of
-from loggos.fleet.route_options import redirect_target
-from loggos.fleet.spec_levels import CAPACITY_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
-from loggos.fleet.trials import NO_TRIAL_MS
-from loggos.fleet.workloads import READY_TCP, Kind, Signal, WorkloadSpec
+from loggos.fleet.rules.buckets import bucket_problem, bucket_url_problem, public_patterns, public_problem
+from loggos.fleet.rules.trials import NO_TRIAL_MS
+from loggos.fleet.specs.bounds import COUNT_MAX, GPUS_MAX
+from loggos.fleet.specs.goal import goal_of
+from loggos.fleet.specs.levels import CAPACITY_LEVEL, PUBLIC_BUCKETS_LEVEL, RELEASES_LEVEL, SPEC_LEVEL
+from loggos.fleet.specs.route_options import redirect_target
+from loggos.fleet.specs.workloads import READY_TCP, Kind, Signal, WorkloadSpec
 from loggos.protocols.routes import split_route
 
 RETRIES_MAX: Final = 100  # a task that needs more is a service

@@ -9,8 +9,8 @@ import msgspec
 
 from loggos.fleet.fleet_file.keys import COMMON_KEYS, own_keys
 from loggos.fleet.managed.registry import WITH_TABLES, managed_of
-from loggos.fleet.spec_levels import LEVEL_5_FIELDS, SPEC_LEVEL
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.levels import LEVEL_5_FIELDS, SPEC_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 _KEYS: Final = (*COMMON_KEYS, *(key for each in WITH_TABLES for key in each.table_part().KEYS.values()))
 _KEY_OF: Final = {field: key.name for key in reversed(_KEYS) for field in key.fields}

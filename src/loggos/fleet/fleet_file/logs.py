@@ -7,7 +7,7 @@ from typing import Final
 from loggos.base.durations import duration
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_disk, parse_positive_duration
-from loggos.fleet.workloads import LogRetention, WorkloadSpec
+from loggos.fleet.specs.workloads import LogRetention, WorkloadSpec
 
 KEEP_MS_MIN: Final = 1_000
 SIZE_MIB_MIN: Final = 8  # four segments, so that removing one leaves most of the output

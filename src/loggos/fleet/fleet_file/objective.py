@@ -8,8 +8,8 @@ from typing import Final
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_duration, parse_route, parse_text, shown
-from loggos.fleet.objectives.goal import AVAILABILITY_PPM_MIN, objective_problem
-from loggos.fleet.workloads import Objective
+from loggos.fleet.specs.goal import AVAILABILITY_PPM_MIN, objective_problem
+from loggos.fleet.specs.workloads import Objective
 
 OBJECTIVE_KEYS: Final = ("availability", "latency", "probe")
 _SHARE: Final = re.compile(r"([0-9]*\.?[0-9]+) *(%?)")

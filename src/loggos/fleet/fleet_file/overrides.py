@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import Environment, preview_prefix
 from loggos.fleet.fleet_file.application import parse_application_name
 from loggos.fleet.fleet_file.keys import COMMON_KEYS
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_positive_duration, parse_route, parse_text, shown, suggestion
 from loggos.fleet.managed.registry import BUILT_IN, DATABASES
+from loggos.fleet.state.applications import Environment, preview_prefix
 from loggos.protocols.routes import split_route
 
 ENVIRONMENT_KEYS: Final = ("host", "without", "preview_expires")

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from loggos.base.errors import InputError
-from loggos.fleet.choices.rows import PAGE_BYTES_MAX, Pages
 from loggos.fleet.fleet_file.application import PAGE_KEYS
 from loggos.fleet.fleet_file.values import parse_text
+from loggos.fleet.state.choices import PAGE_BYTES_MAX, Pages
 from loggos.lib.tabular.text import decode_text, describe_error
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from typing import Final
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import shown
-from loggos.fleet.route_options import PERIODS_S, REQUESTS_MAX
-from loggos.fleet.workloads import Rate, WorkloadSpec
+from loggos.fleet.specs.route_options import PERIODS_S, REQUESTS_MAX
+from loggos.fleet.specs.workloads import Rate, WorkloadSpec
 
 BURST_S: Final = 10  # whose requests may come at once by default, since a browser asks for a page's assets together
 _UNITS_S: Final = PERIODS_S | {"second": 1, "m": 60, "minute": 60, "hour": 3_600}

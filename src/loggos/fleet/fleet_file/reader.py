@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import Environment
 from loggos.fleet.code.requirements import Packaging, is_loggos
 from loggos.fleet.fleet_file import workload
 from loggos.fleet.fleet_file.application import read_application
@@ -32,8 +31,9 @@ from loggos.fleet.fleet_file.values import (
 )
 from loggos.fleet.images.registry import Reference, parse_reference
 from loggos.fleet.managed.registry import BUILT_IN, DATABASES, is_database
-from loggos.fleet.route_options import redirect_conflicts
-from loggos.fleet.workloads import Amounts, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.specs.route_options import redirect_conflicts
+from loggos.fleet.specs.workloads import Amounts, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.state.applications import Environment
 from loggos.lib.tabular.text import decode_text, describe_error
 
 FILE_NAME: Final = "fleet.toml"  # what is read when a folder is given

@@ -13,14 +13,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import scope_of
-from loggos.fleet.buckets import bucket_problem, preview_bucket
 from loggos.fleet.fleet_file.overrides import SHARED_TABLES, Variant
 from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import parse_route
-from loggos.fleet.route_options import redirect_target
-from loggos.fleet.route_owners import site_of
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.rules.buckets import bucket_problem, preview_bucket
+from loggos.fleet.rules.route_owners import site_of
+from loggos.fleet.specs.route_options import redirect_target
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import scope_of
 from loggos.protocols.routes import ANY_HOST, split_route
 
 Names = dict[str, str]  # the name that replaces each

@@ -17,8 +17,8 @@ from typing import Final, TypeVar
 from loggos.base.durations import AMOUNT, DURATION_HINT, NUMBER, duration_in_ms
 from loggos.base.errors import InputError
 from loggos.base.sizes import SIZE_HINT, size_in_bytes
-from loggos.fleet.uses import split_check
-from loggos.fleet.workloads import READY_TCP, STOP_SIGNALS, LabelConstraint
+from loggos.fleet.specs.uses import split_check
+from loggos.fleet.specs.workloads import READY_TCP, STOP_SIGNALS, LabelConstraint
 from loggos.protocols import routes
 
 T = TypeVar("T")

@@ -8,8 +8,8 @@ from typing import Final
 from loggos.base.errors import InputError
 from loggos.fleet.fleet_file import values
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.validation import volume_problems
-from loggos.fleet.workloads import VolumeSpec
+from loggos.fleet.rules.validation import volume_problems
+from loggos.fleet.specs.workloads import VolumeSpec
 
 VOLUME_KEYS: Final = ("size", "path", "backup", "backup_paths")
 

@@ -8,14 +8,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.applications import scope_of
-from loggos.fleet.bounds import COMMAND_ROWS_MAX, LEASE_MS_MIN
 from loggos.fleet.fleet_file.key import Key, in_order, pick, read_keys
 from loggos.fleet.fleet_file.keys import SERVICE_KEYS, SHARED_KEYS, TASK_KEYS, TIMING_KEYS
 from loggos.fleet.fleet_file.section import Section
-from loggos.fleet.route_options import option_problems
-from loggos.fleet.trials import NO_TRIAL_MS
-from loggos.fleet.workloads import Kind, Resources, Signal, Timing, WorkloadSpec
+from loggos.fleet.rules.trials import NO_TRIAL_MS
+from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, LEASE_MS_MIN
+from loggos.fleet.specs.route_options import option_problems
+from loggos.fleet.specs.workloads import Kind, Resources, Signal, Timing, WorkloadSpec
+from loggos.fleet.state.applications import scope_of
 
 # The order of reading decides which of several mistakes is reported, and what a key's `read` finds in the specification.
 # A key that is in no such list is read after those that are.

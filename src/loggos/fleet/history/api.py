@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from loggos.fleet.api.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.history.merge import MergedHistory, Series, merge_samples, stored_metric
 from loggos.fleet.history.recorder import READ, ask_all, latest_samples
 from loggos.fleet.history.series import NAMED_ONLY, UNITS, NearLimit, Page, Scope, Selection, resolutions

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from loggos.fleet.history.series import STATUS_METRICS, TEMPORARY, Histogram, Key, NearLimit, Sample
 from loggos.fleet.runner.interface import Usage
-from loggos.fleet.table_rows import NodeOffer, Task, TaskState
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.table_rows import NodeOffer, Task, TaskState
 from loggos.protocols.service_watch import Traffic
 
 NEAR_LIMIT: Final = 0.8  # the share of a limit from which a sample lists a task

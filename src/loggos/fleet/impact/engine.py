@@ -10,8 +10,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.bounds import OPEN_TASKS_MAX
-from loggos.fleet.constraints import is_open_to
 from loggos.fleet.impact.cluster import data_effects, drained, grown, lost_data, promoted, quorum_effect
 from loggos.fleet.impact.evidence import fate_until_moved, load_fate
 from loggos.fleet.impact.inputs import ADDED_MAX, ClusterState, Member, NodeSize, Scenario
@@ -21,8 +19,10 @@ from loggos.fleet.impact.services import Replicas, lost_volumes, service_effect,
 from loggos.fleet.placement.node_loss import Placed, place_without, wanted_replicas
 from loggos.fleet.placement.release import place_release
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import FleetNode, NodeOffer, Task
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.rules.constraints import is_open_to
+from loggos.fleet.specs.bounds import OPEN_TASKS_MAX
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode, NodeOffer, Task
 
 NAMES_MAX: Final = 5  # of services in one clause
 

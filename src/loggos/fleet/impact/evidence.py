@@ -15,8 +15,8 @@ from loggos.fleet.impact.inputs import ClusterState
 from loggos.fleet.impact.results import Fate, Limit
 from loggos.fleet.impact.services import Replicas
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.measure.headroom import Headroom, figure, rate
-from loggos.fleet.workloads import Signal
+from loggos.fleet.specs.workloads import Signal
+from loggos.fleet.state.headroom import Headroom, figure, rate
 
 ONE_PROCESS_CORES: Final = 1.1  # with its helper threads
 IDLE_CORES: Final = 0.001  # of a replica that has no work

@@ -6,9 +6,9 @@ from typing import Final, Literal
 
 import msgspec
 
-from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.workloads import QueueSpec, WorkloadSpec
+from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
+from loggos.fleet.state.headroom import Headroom
 
 ADDED_MAX: Final = 100
 

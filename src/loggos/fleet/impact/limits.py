@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from loggos.fleet.impact.inputs import ClusterState, Use
 from loggos.fleet.impact.results import Limit
 from loggos.fleet.impact.services import Replicas
-from loggos.fleet.table_rows import FleetNode
-from loggos.fleet.workloads import Signal, WorkloadSpec
+from loggos.fleet.specs.workloads import Signal, WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode
 
 
 def autoscaled(state: ClusterState, spec: WorkloadSpec, replicas: int, load: float) -> int:

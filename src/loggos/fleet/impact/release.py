@@ -13,7 +13,7 @@ from loggos.fleet.impact.inputs import ClusterState, Scenario
 from loggos.fleet.impact.results import FAILURES, Effect, Impact
 from loggos.fleet.placement.node_loss import NodeLoss
 from loggos.fleet.placement.release import place_release
-from loggos.fleet.workloads import QueueSpec, WorkloadSpec
+from loggos.fleet.specs.workloads import QueueSpec, WorkloadSpec
 
 OTHERS: Final = "(other workloads)"  # stands for those that the user may not view
 Outcome = TypeVar("Outcome", bound=NodeLoss)

@@ -6,8 +6,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.placement.node_loss import NodeLoss
+from loggos.fleet.state.headroom import Headroom
 
 # From the best to the worst. What "pauses" returns by itself. What is "degraded" serves with fewer replicas than it wants.
 Fate = Literal["serves", "pauses", "degraded", "unknown", "failing", "overloaded", "read-only", "stops"]

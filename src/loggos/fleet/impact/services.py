@@ -13,8 +13,8 @@ from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.placement.node_loss import replacement_ms
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.table_rows import Task, VolumeState
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.table_rows import Task, VolumeState
 
 _DEPENDENT: Mapping[Fate, str] = {
     "pauses": "pauses",

@@ -7,7 +7,7 @@ from typing import Final
 
 from loggos.base.plurals import counted
 from loggos.fleet.impact.results import Answer, Effect, Impact, Need
-from loggos.fleet.measure.headroom import figure, rate
+from loggos.fleet.state.headroom import figure, rate
 
 CLAUSES_MAX: Final = 3  # in one sentence; tables have the rest
 HOLDS: Final = {"fails": "no", "unknown": "unknown", "survives": "yes"}  # by verdict, the worst first

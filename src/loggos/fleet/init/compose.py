@@ -22,7 +22,7 @@ from loggos.fleet.init.command_lines import adapted, bound_to_port
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.project import Project
 from loggos.fleet.init.variables import EXAMPLE_FILES, Variable, declared_variables, read_examples, read_variables
-from loggos.fleet.workloads import RELEASE
+from loggos.fleet.specs.workloads import RELEASE
 
 IMAGE_ARCHIVE: Final = "image.tar"
 _START_SCRIPTS: Final = r"((docker-)?entrypoint|boot(strap)?|start(up)?)\.sh"

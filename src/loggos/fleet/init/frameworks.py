@@ -13,7 +13,7 @@ from loggos.fleet.init import heroku, node, packages
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.ports import SERVES, listening
 from loggos.fleet.init.project import Project, module_name
-from loggos.fleet.workloads import RELEASE
+from loggos.fleet.specs.workloads import RELEASE
 
 _WSGI_SERVERS: Final = {"gunicorn": "gunicorn", "waitress": "waitress-serve"}
 _ASGI_SERVERS: Final = {

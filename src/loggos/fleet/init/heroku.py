@@ -12,7 +12,7 @@ from loggos.fleet.fleet_file.values import shown
 from loggos.fleet.init.command_lines import adapted
 from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.project import Project
-from loggos.fleet.secrets.variables import variable_problem
+from loggos.fleet.rules.secret_variables import variable_problem
 
 _NOT_HANDLED: Final = {
     "Aptfile": "install its packages on every node",

@@ -10,7 +10,7 @@ from typing import Final
 from loggos.fleet.init.draft import WEB, Draft
 from loggos.fleet.init.ports import SERVES, listening
 from loggos.fleet.init.project import Project
-from loggos.fleet.workloads import RELEASE
+from loggos.fleet.specs.workloads import RELEASE
 
 SERVERS: Final = ("express", "fastify", "koa", "hono", "@nestjs/core", "@hapi/hapi", "@adonisjs/core", "@apollo/server", "sails")
 RENDERERS: Final = ("next", "nuxt", "@sveltejs/kit", "astro", "@remix-run/serve", "@react-router/serve")

@@ -12,7 +12,7 @@ from loggos.fleet.init.draft import Draft
 from loggos.fleet.init.frameworks import django_root, manage_command
 from loggos.fleet.init.project import Project, module_name
 from loggos.fleet.init.variables import FOR_DEVELOPERS, Variable
-from loggos.fleet.secrets.variables import variable_problem
+from loggos.fleet.rules.secret_variables import variable_problem
 
 # Any random value will do for these. Others, such as STRIPE_SECRET_KEY, come from elsewhere.
 _SIGNING_KEY: Final = re.compile(

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from dotenv.parser import parse_stream
 
 from loggos.fleet.init.project import Project
-from loggos.fleet.secrets.variables import is_variable
+from loggos.fleet.rules.secret_variables import is_variable
 
 FOR_DEVELOPERS: Final = re.compile(
     r"^(?!.*\b(auth|storages?|backends|providers)/)"  # where "local" is one of several kinds

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.applications import Application
 from loggos.fleet.logs.entries import Mode, Page, Position, Query
 from loggos.fleet.logs.policy import known_tasks, query_of, retention_of, source_of
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError
 from loggos.fleet.runner.protocol import UNKNOWN_CALL
-from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import Application
+from loggos.fleet.state.table_rows import Task
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

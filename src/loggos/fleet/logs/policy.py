@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from loggos.fleet.applications import scope_of
 from loggos.fleet.logs.entries import Query
 from loggos.fleet.runner.interface import LogSource
-from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import LogRetention, WorkloadSpec
+from loggos.fleet.specs.workloads import LogRetention, WorkloadSpec
+from loggos.fleet.state.applications import scope_of
+from loggos.fleet.state.table_rows import Task
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 DEFAULT_RETENTION: Final = LogRetention(keep_ms=7 * 24 * 3_600_000, size_mib=1_024)
 

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from loggos.fleet.fleet_file.section import Section
     from loggos.fleet.managed.views import DatabaseView
     from loggos.fleet.runner.interface import Launch
-    from loggos.fleet.table_rows import Task, Workload
-    from loggos.fleet.tables import FleetTables
-    from loggos.fleet.workloads import Code, WorkloadSpec
+    from loggos.fleet.specs.workloads import Code, WorkloadSpec
+    from loggos.fleet.state.table_rows import Task, Workload
+    from loggos.fleet.state.tables import FleetTables
 
 
 class Host(NamedTuple):

@@ -11,7 +11,7 @@ from loggos.fleet.proxy.service import PROXY_SERVICE
 from loggos.fleet.redis.service import REDIS
 
 if TYPE_CHECKING:
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
 
 DATABASES: Final[tuple[Managed, ...]] = (POSTGRES, REDIS)
 BUILT_IN: Final[dict[str, Managed]] = {PROXY_SERVICE.table: PROXY_SERVICE}  # by the name of its one workload

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.postgres.archive_status import ArchiveStatus
+from loggos.fleet.managed.archive_status import ArchiveStatus
 
 PAGE: Final = "/databases"
 PRIMARY: Final = "primary"

@@ -19,19 +19,19 @@ from msgspec import Meta
 
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.api.calls import FleetRight, Routes, commit
+from loggos.fleet.agent.calls import FleetRight, Routes, commit
 from loggos.fleet.api.workload_rows import find_rows
-from loggos.fleet.commands import BeginMeasurement, EndMeasurement
-from loggos.fleet.handlers.measurements import why_changed
+from loggos.fleet.machine.handlers.measurements import why_changed
 from loggos.fleet.measure.gauges import MeasurementError, answer_gauges
 from loggos.fleet.measure.generated import GeneratedMeasurement
-from loggos.fleet.measure.headroom import rate
 from loggos.fleet.measure.live import LiveMeasurement, NotLiveError, why_not_live
 from loggos.fleet.measure.procedure import Procedure
-from loggos.fleet.measure.results import Measurement, Measuring
 from loggos.fleet.measure.spare import answer_reads, why_no_spare
-from loggos.fleet.spec_levels import CAPACITY_LEVEL
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.levels import CAPACITY_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.commands import BeginMeasurement, EndMeasurement
+from loggos.fleet.state.headroom import rate
+from loggos.fleet.state.measurements import Measurement, Measuring
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.protocols.routes import split_route

@@ -18,11 +18,11 @@ from msgspec.structs import replace
 from loggos.base.plurals import counted
 from loggos.fleet.measure.estimate_saturation import FAILING, NEAR_TOP, cpu_bound, is_hanging, saturated_runs
 from loggos.fleet.measure.estimate_steps import WINDOW_REQUESTS, Step, joined, quantile, windows_of
-from loggos.fleet.measure.headroom import Headroom, figure, rate
-from loggos.fleet.measure.results import Measurement
-from loggos.fleet.objectives.goal import Goal, goal_of
-from loggos.fleet.table_rows import Revision
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.goal import Goal, goal_of
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.headroom import Headroom, figure, rate
+from loggos.fleet.state.measurements import Measurement
+from loggos.fleet.state.table_rows import Revision
 
 BUSY_QUANTILE: Final = 0.9
 HOUR_S: Final = 3_600

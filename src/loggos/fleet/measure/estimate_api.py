@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.api.calls import FleetRight, Routes
+from loggos.fleet.agent.calls import FleetRight, Routes
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.history.api import History, HistoryApi, Query
 from loggos.fleet.measure.estimate import behaviour_of, headroom_of
 from loggos.fleet.measure.estimate_steps import METRICS, Step, steps_of
-from loggos.fleet.measure.headroom import ROUTE, Headroom
 from loggos.fleet.measure.limits import used_services
-from loggos.fleet.table_rows import Revision
+from loggos.fleet.state.headroom import ROUTE, Headroom
+from loggos.fleet.state.table_rows import Revision
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:

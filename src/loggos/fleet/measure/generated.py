@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from loggos.fleet.agent.calls import commit
 from loggos.fleet.agent.probes import Check
-from loggos.fleet.api.calls import commit
-from loggos.fleet.commands import AddSpare
 from loggos.fleet.measure.gauges import MeasurementError
-from loggos.fleet.measure.headroom import rate
 from loggos.fleet.measure.limits import CpuUse, Shared, has_filled_machine, own_limit, shared_by_cpu, unlike_cost_s, used_services
 from loggos.fleet.measure.procedure import LOOK_S, Procedure, duration, limit_with
 from loggos.fleet.measure.queue_model import Step
 from loggos.fleet.measure.search import SETTLE_S, Search, Trial
 from loggos.fleet.measure.spare import Sent, Spare, first_response, generate, spare_spec
-from loggos.fleet.table_rows import Task
+from loggos.fleet.state.commands import AddSpare
+from loggos.fleet.state.headroom import rate
+from loggos.fleet.state.table_rows import Task
 
 if TYPE_CHECKING:
     from loggos.fleet.measure.host import Getter, Host
-    from loggos.fleet.measure.results import Measurement
+    from loggos.fleet.state.measurements import Measurement
 
 RATE_MAX: Final = 1_000.0  # requests a second, which leave the agent over half of its time
 LATENESS_S_MAX: Final = 0.02  # of the median request; a later generator cannot keep up

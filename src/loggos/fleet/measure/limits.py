@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
 
 FULL_SHARE: Final = 0.85  # of a limit or of a machine, from which it counts as reached
 BUSY_CORES: Final = 0.7  # a replica that saturates with less is mostly waiting

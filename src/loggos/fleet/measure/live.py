@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.fleet.measure.gauges import MeasurementError, Visits
-from loggos.fleet.measure.headroom import rate
 from loggos.fleet.measure.limits import own_limit, shared_by_cpu
 from loggos.fleet.measure.procedure import LOOK_S, REQUESTS_MIN, Procedure, limit_with
 from loggos.fleet.measure.queue_model import BANDS, Step
 from loggos.fleet.measure.search import SETTLE_S, STEP_S, Search, part_of_cap
 from loggos.fleet.proxy.names import PROXY
+from loggos.fleet.state.headroom import rate
 from loggos.protocols.routes import STICKY_POLICIES
 from loggos.protocols.service_watch import Shift
 
 if TYPE_CHECKING:
-    from loggos.fleet.measure.results import Measurement
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.measurements import Measurement
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
 
 RATE_MIN: Final = 5.0  # requests a second to the service; fewer are too little evidence
 FIRST_REQUESTS_MIN: Final = 5

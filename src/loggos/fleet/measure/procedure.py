@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from loggos.fleet.agent.probes import checks_of
 from loggos.fleet.measure.gauges import Gauges, MeasurementError, Visits
-from loggos.fleet.measure.headroom import figure, rate
 from loggos.fleet.measure.limits import FULL_SHARE, SHARED_RATIO, CpuUse, Shared
-from loggos.fleet.measure.results import Measurement, Measuring
-from loggos.fleet.objectives.goal import goal_of
-from loggos.fleet.table_rows import Task
+from loggos.fleet.specs.goal import goal_of
+from loggos.fleet.state.headroom import figure, rate
+from loggos.fleet.state.measurements import Measurement, Measuring
+from loggos.fleet.state.table_rows import Task
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

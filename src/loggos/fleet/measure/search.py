@@ -10,7 +10,7 @@ from math import exp, sqrt
 from typing import Final, NamedTuple
 
 from loggos.fleet.measure.queue_model import QueueModel, Step
-from loggos.fleet.objectives.goal import Goal
+from loggos.fleet.specs.goal import Goal
 
 GROWTH: Final = 2.0  # of the rate from one step to the next, at most
 GENTLE_GROWTH: Final = 1.4  # the same, if visitors could suffer

@@ -20,22 +20,22 @@ from msgspec.structs import replace
 from loggos.base.addresses import join_address
 from loggos.fleet.agent.messages import AgentUnreachableError
 from loggos.fleet.api.sessions import OpenSession, session_spec
-from loggos.fleet.bounds import NAME_CHARS_MAX
-from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.controller.step import describe_exit
 from loggos.fleet.fleet_file.key import Heir
 from loggos.fleet.fleet_file.keys import inherited
 from loggos.fleet.measure.gauges import MeasurementError
 from loggos.fleet.measure.queue_model import Request
-from loggos.fleet.room import Room
-from loggos.fleet.table_rows import Task, TaskState
-from loggos.fleet.workloads import READY_TCP, WorkloadSpec
+from loggos.fleet.rules.constraints import candidate_nodes
+from loggos.fleet.rules.room import Room
+from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.fleet.specs.workloads import READY_TCP, WorkloadSpec
+from loggos.fleet.state.table_rows import Task, TaskState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.measure.host import Getter, Host
     from loggos.fleet.measure.search import Trial
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 READ: Final = "measure.read"  # the request between agents that discards a spare's output
 READ_PAUSE_S: Final = 0.1

@@ -9,24 +9,24 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from loggos.fleet.api.calls import FleetRight, Routes, allows
-from loggos.fleet.bounds import WORKLOADS_MAX
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.history.recorder import READ, ask_all
 from loggos.fleet.history.series import HOURLY, MISS_METRICS, STATUS_METRICS, Page, Selection, resolutions
 from loggos.fleet.objectives.burn import HISTORY_S, HOUR_S, Step
 from loggos.fleet.objectives.evidence import Evidence, Probed, standing_of
-from loggos.fleet.objectives.goal import goal_of
 from loggos.fleet.objectives.probes import PROBES, Prober, served_specs
 from loggos.fleet.objectives.standing import Counts, Standings
 from loggos.fleet.objectives.unanswered import USUAL_S
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.bounds import WORKLOADS_MAX
+from loggos.fleet.specs.goal import goal_of
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.node.api import Arguments, Call, Route
 from loggos.protocols.routes import split_route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.state_machine import FleetStateMachine
+    from loggos.fleet.machine.state_machine import FleetStateMachine
 
 FINE_STEP_S: Final = 10
 _METRICS: Final = ("requests", "errors", *MISS_METRICS)

@@ -10,9 +10,9 @@ import msgspec
 from loggos.base.durations import duration
 from loggos.base.plurals import counted
 from loggos.fleet.objectives.burn import EVIDENCE, HISTORY_S, HOUR_S, QUIET_S, Step, Verdict, judge, total
-from loggos.fleet.objectives.goal import DEFAULT_AVAILABILITY, Goal
 from loggos.fleet.objectives.standing import Counts, Standing
 from loggos.fleet.objectives.unanswered import judge_unanswered, with_all_unanswered, without_unanswered
+from loggos.fleet.specs.goal import DEFAULT_AVAILABILITY, Goal
 
 PROMPT_PER_S: Final = 0.1  # fewer requests reveal neither an outage within 5 minutes, nor 10 % of errors within an hour
 

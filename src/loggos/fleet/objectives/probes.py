@@ -17,17 +17,17 @@ from msgspec.structs import replace
 from loggos.fleet.choices.rules import is_in_maintenance
 from loggos.fleet.objectives.burn import HISTORY_S, Step, Verdict, judge
 from loggos.fleet.objectives.evidence import Probed
-from loggos.fleet.objectives.goal import Goal, goal_of, probed_route
 from loggos.fleet.objectives.standing import Counts
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.workloads import ProxyTls, WorkloadSpec
+from loggos.fleet.specs.goal import Goal, goal_of, probed_route
+from loggos.fleet.specs.workloads import ProxyTls, WorkloadSpec
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE
 from loggos.protocols.service_watch import MAINTENANCE_FIELD, PROBE_FIELD
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.state_machine import FleetStateMachine
-    from loggos.fleet.table_rows import Task
+    from loggos.fleet.machine.state_machine import FleetStateMachine
+    from loggos.fleet.state.table_rows import Task
 
 PROBES: Final = "objectives.probes"  # the request between agents
 INTERVAL_S: Final = 15

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from loggos.fleet.objectives.goal import Goal
+from loggos.fleet.specs.goal import Goal
 
 State = Literal["met", "missed", "unknown"]
 Burn = Literal["", "slow", "fast"]

@@ -11,17 +11,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.commands import Assignment, Evict, Explain, Place
 from loggos.fleet.placement.node_loss import schedule
 from loggos.fleet.placement.reasons import Reasons
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.placement.view import POLICY, ClusterView
+from loggos.fleet.rules.volumes import VolumeLayout
 from loggos.fleet.scheduler.fleet import Fleet
 from loggos.fleet.scheduler.plan import SchedulingPlan
 from loggos.fleet.scheduler.scheduler import Scheduler
 from loggos.fleet.scheduler.specs import TaskId
-from loggos.fleet.table_rows import FleetNode, Task
-from loggos.fleet.volume_rules import VolumeLayout
+from loggos.fleet.state.commands import Assignment, Evict, Explain, Place
+from loggos.fleet.state.table_rows import FleetNode, Task
 
 ASSIGNMENTS_MAX: Final = 32  # per command, except for a gang: bounds the time to apply it
 DETAILED_JOBS_MAX: Final = 16  # pending jobs whose reason lists what is free: bounds the entries that one change causes

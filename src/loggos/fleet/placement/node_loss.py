@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from loggos.fleet.placement.reasons import Obstacle, Reasons
 from loggos.fleet.placement.tables import Tables
 from loggos.fleet.placement.view import POLICY, ClusterView
+from loggos.fleet.rules.volumes import VolumeLayout
 from loggos.fleet.scheduler.scheduler import Scheduler
-from loggos.fleet.table_rows import Condition, Task, TaskState
-from loggos.fleet.volume_rules import VolumeLayout
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.table_rows import Condition, Task, TaskState
 
 
 class NodeLoss(msgspec.Struct, frozen=True):

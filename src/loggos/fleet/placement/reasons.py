@@ -11,16 +11,16 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.bounds import NODE_TASKS_MAX
-from loggos.fleet.constraints import admits
 from loggos.fleet.placement.view import APART, CPU, MEMORY, NODE_LABEL, PROXY_PRIORITY, SLOTS, ClusterView, node_name
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.volumes import node_wait
 from loggos.fleet.scheduler.backfill import fitting_slots
 from loggos.fleet.scheduler.fleet import Fleet, JobState
 from loggos.fleet.scheduler.node_state import FreeResources, NodeState
 from loggos.fleet.scheduler.plan import Evicted, Placed, SchedulingPlan
 from loggos.fleet.scheduler.specs import DEVICE_MILLI, GPU
-from loggos.fleet.table_rows import TaskState
-from loggos.fleet.volume_rules import node_wait
+from loggos.fleet.specs.bounds import NODE_TASKS_MAX
+from loggos.fleet.state.table_rows import TaskState
 
 OBSTACLES_SHOWN_MAX: Final = 5  # different ones per reason, so that it stays readable
 NODES_SHOWN_MAX: Final = 4  # named per obstacle; the others are counted

@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.placement.node_loss import NodeLoss, schedule, wanted_replicas
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import Revision, Task
-from loggos.fleet.workloads import RELEASE, Kind, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.rules.constraints import candidate_nodes
+from loggos.fleet.specs.workloads import RELEASE, Kind, QueueSpec, WorkloadSpec, scoped
+from loggos.fleet.state.table_rows import Revision, Task
 
 
 class ReleaseSteps(NamedTuple):

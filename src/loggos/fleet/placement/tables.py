@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from loggos.fleet.table_rows import FleetNode, Revision, Task, TaskState, Volume, VolumeState
-from loggos.fleet.volume_rules import is_wanted
-from loggos.fleet.workloads import QueueSpec
+from loggos.fleet.rules.volumes import is_wanted
+from loggos.fleet.specs.workloads import QueueSpec
+from loggos.fleet.state.table_rows import FleetNode, Revision, Task, TaskState, Volume, VolumeState
 
 if TYPE_CHECKING:
-    from loggos.fleet.state_machine import FleetStateMachine
+    from loggos.fleet.machine.state_machine import FleetStateMachine
 
 
 class Tables(msgspec.Struct, frozen=True):

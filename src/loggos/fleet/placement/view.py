@@ -9,16 +9,16 @@ from __future__ import annotations
 from operator import attrgetter, ge
 from typing import Final, NamedTuple
 
-from loggos.fleet.bounds import NODE_TASKS_MAX
-from loggos.fleet.constraints import candidate_nodes
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.placement.tables import Tables
+from loggos.fleet.rules.constraints import candidate_nodes
+from loggos.fleet.rules.volumes import VolumeLayout
 from loggos.fleet.scheduler.scheduler import SchedulingPolicy
 from loggos.fleet.scheduler.specs import Constraint, Job, Match, Node, Placement, Queue, ResourceRequest, SoftSpread, TaskId
 from loggos.fleet.scheduler.view import FleetView, HeldTask
-from loggos.fleet.table_rows import FleetNode, Task, TaskState
-from loggos.fleet.volume_rules import VolumeLayout
-from loggos.fleet.workloads import DEFAULT_QUEUE, Kind, QueueSpec, WorkloadSpec
+from loggos.fleet.specs.bounds import NODE_TASKS_MAX
+from loggos.fleet.specs.workloads import DEFAULT_QUEUE, Kind, QueueSpec, WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode, Task, TaskState
 
 # CPU is a weight, so tasks run fastest on the least loaded node. The reasons are worded in reasons.py.
 POLICY: Final = SchedulingPolicy(score="spread", explain=False, runners_up=1)

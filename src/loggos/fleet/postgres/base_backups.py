@@ -12,8 +12,8 @@ from typing import Final
 from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
+from loggos.fleet.managed.archive_status import ArchiveStatus, utc_text
 from loggos.fleet.postgres.archive import SEGMENT_BYTES, Archive, BaseBackup
-from loggos.fleet.postgres.archive_status import ArchiveStatus, utc_text
 from loggos.fleet.postgres.damage import NAMED_MAX, damaged_files
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.programs import DatabaseError

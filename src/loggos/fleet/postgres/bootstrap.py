@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.fleet.managed.archive_status import STATUS_ZNODE
 from loggos.fleet.postgres.archive import Archive
-from loggos.fleet.postgres.archive_status import STATUS_ZNODE
 from loggos.fleet.postgres.base_backups import status_of
 from loggos.fleet.postgres.configuration import tunable_settings
 from loggos.fleet.postgres.generations import Generation, Generations

@@ -14,8 +14,8 @@ from loggos.fleet.postgres.logins import Login, Logins, Role, user_of
 from loggos.fleet.postgres.names import API_USER, OWNER, REPLICATOR, SUPERUSER
 
 if TYPE_CHECKING:
-    from loggos.fleet.table_rows import Rotation
-    from loggos.fleet.workloads import Pairs
+    from loggos.fleet.specs.workloads import Pairs
+    from loggos.fleet.state.table_rows import Rotation
 
 SEED_BYTES: Final = 32
 

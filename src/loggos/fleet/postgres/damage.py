@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from loggos.fleet.managed.archive_status import utc_text
 from loggos.fleet.managed.views import Finding
-from loggos.fleet.postgres.archive_status import utc_text
 from loggos.fleet.postgres.evidence import DAMAGED, Counters
 from loggos.fleet.postgres.programs import DatabaseError
 

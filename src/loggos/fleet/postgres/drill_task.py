@@ -13,10 +13,10 @@ import msgspec
 
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.postgres.names import ARCHIVE_PREFIX
-from loggos.fleet.workloads import Postgres
+from loggos.fleet.specs.workloads import Postgres
 
 if TYPE_CHECKING:
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
 
 COMMAND: Final = ("python", "-m", "loggos.fleet.postgres.drill")
 MEMORY_MIB: Final = 512

@@ -11,7 +11,7 @@ from typing import Final
 
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.code.archive import LOCK_NAME, Member, file_digest, pack
-from loggos.fleet.workloads import Code
+from loggos.fleet.specs.workloads import Code
 
 REQUIREMENTS: Final = Path(__file__).with_name("requirements.txt")
 # The start of that file's digest in every release. A database keeps running in its environment when Loggos is upgraded.

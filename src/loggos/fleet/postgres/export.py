@@ -7,8 +7,8 @@ from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, workload_name
 from loggos.fleet.postgres.role_rules import GROUPS
-from loggos.fleet.uses import REFERENCE
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.uses import REFERENCE
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 POSTGRES_PORT: Final = 5432
 _SECRET_KEYS: Final = {"URL": "uri", "USER": "username", "PASSWORD": "password", "NAME": "dbname"}

@@ -11,7 +11,7 @@ from loggos.fleet.postgres import names
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.programs import find_programs
 from loggos.fleet.postgres.server import Server
-from loggos.fleet.workloads import Postgres
+from loggos.fleet.specs.workloads import Postgres
 
 
 class Instance(msgspec.Struct, frozen=True):

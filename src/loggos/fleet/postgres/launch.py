@@ -13,15 +13,15 @@ import msgspec
 from loggos.base.errors import ConfigError
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.commands import SeedDatabase
-from loggos.fleet.managed.rotation import ENFORCE, ENFORCE_S
+from loggos.fleet.api.rotation import ENFORCE, ENFORCE_S
 from loggos.fleet.postgres import names
 from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.sessions import complete_session
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import LOOPBACK
-from loggos.fleet.table_rows import VolumeState
-from loggos.fleet.uses import variable_prefix
+from loggos.fleet.specs.uses import variable_prefix
+from loggos.fleet.state.commands import SeedDatabase
+from loggos.fleet.state.table_rows import VolumeState
 from loggos.node.api import ApiError
 from loggos.security.sealing import NONCE_BYTES, seal, unseal
 
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from loggos.fleet.postgres.credentials import Credentials
     from loggos.fleet.postgres.server import Server
     from loggos.fleet.runner.interface import Launch
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
 
 
 async def complete(host: Host, task: Task, spec: WorkloadSpec, launch: Launch) -> Launch:

@@ -22,8 +22,8 @@ from kazoo.exceptions import KazooException
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
+from loggos.fleet.managed.archive_status import STATUS_ZNODE, WANTED_ZNODE
 from loggos.fleet.postgres.archive import Archive
-from loggos.fleet.postgres.archive_status import STATUS_ZNODE, WANTED_ZNODE
 from loggos.fleet.postgres.base_backups import BaseBackups
 from loggos.fleet.postgres.bootstrap import checked, ensure_data
 from loggos.fleet.postgres.configuration import local_configuration, shared_configuration

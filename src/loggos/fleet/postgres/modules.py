@@ -24,7 +24,7 @@ from loggos.fleet.postgres.programs import DatabaseError, run
 if TYPE_CHECKING:
     from loggos.fleet.postgres.instance import Instance
     from loggos.fleet.postgres.server import Server
-    from loggos.fleet.workloads import Postgres
+    from loggos.fleet.specs.workloads import Postgres
 
 CREATE_S: Final = 600  # for one extension
 LOCK_S: Final = 10  # a prepared transaction keeps its locks through a recovery

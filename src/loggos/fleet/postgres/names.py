@@ -4,7 +4,7 @@ import hashlib
 import re
 from typing import Final
 
-from loggos.fleet.workloads import BUCKET_NAME
+from loggos.fleet.specs.workloads import BUCKET_NAME
 
 DATABASE: Final = "app"  # the same everywhere, like the roles, so that a restored copy may have any name
 OWNER: Final = "app"

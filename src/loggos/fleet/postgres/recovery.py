@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from loggos.fleet.managed.archive_status import utc_text
 from loggos.fleet.postgres.archive import SEGMENT_BYTES, SPOOL, Archive, BaseBackup, last_error
-from loggos.fleet.postgres.archive_status import utc_text
 from loggos.fleet.postgres.configuration import parameters
 from loggos.fleet.postgres.instance import Instance
 from loggos.fleet.postgres.modules import with_installed_modules

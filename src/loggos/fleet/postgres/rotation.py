@@ -18,12 +18,12 @@ from loggos.fleet.postgres.logins import LOGINS_FILE, Logins
 from loggos.fleet.postgres.programs import DatabaseError, find_programs, run
 from loggos.fleet.postgres.roles import reconcile
 from loggos.fleet.postgres.server import wal_position
-from loggos.fleet.table_rows import RotationStage
+from loggos.fleet.state.table_rows import RotationStage
 
 if TYPE_CHECKING:
     from loggos.fleet.managed.interface import Host
     from loggos.fleet.postgres.server import Server
-    from loggos.fleet.table_rows import Task
+    from loggos.fleet.state.table_rows import Task
 
 _FORMER_PASSWORD: Final = ("password authentication failed", "not authenticated")  # from PostgreSQL, and from Patroni
 

@@ -11,7 +11,7 @@ from loggos.fleet.postgres.role_rules import role_problem
 from loggos.fleet.postgres.rules import RETENTION_DAYS, version_change_problem
 
 if TYPE_CHECKING:
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
 
 
 class _Postgres(Managed):

@@ -11,7 +11,7 @@ from loggos.fleet.postgres.names import SUPERUSER
 
 if TYPE_CHECKING:
     from loggos.fleet.runner.interface import Launch
-    from loggos.fleet.workloads import Session, WorkloadSpec
+    from loggos.fleet.specs.workloads import Session, WorkloadSpec
 
 _CLIENTS: Final = (sys.executable, "-P", "-m", "loggos.fleet.postgres.clients")
 

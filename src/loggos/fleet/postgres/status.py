@@ -14,17 +14,17 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.sizes import format_size
+from loggos.fleet.managed.archive_status import STATUS_ZNODE, ArchiveStatus
 from loggos.fleet.managed.interface import Trouble, Znodes
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, SYNC_STANDBY, DatabaseView, Finding, InstanceView
-from loggos.fleet.postgres.archive_status import STATUS_ZNODE, ArchiveStatus
 from loggos.fleet.postgres.evidence import DAMAGED, KINDS, STALE_MS, UNUSABLE, WAITING, Report, report_znode
 from loggos.fleet.postgres.names import WARNINGS_ZNODE, member_name, namespace_of
 from loggos.fleet.postgres.upgrade_record import UPGRADE_ZNODE, Upgrade
-from loggos.fleet.table_rows import RolloutState, Task, TaskState, VolumeState, Workload
-from loggos.fleet.volume_rules import why_waiting
+from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, VolumeState, Workload
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 LAG_BYTES_MAX: Final = 64 << 20  # at which a standby also fails its readiness check
 UNCHECKED: Final = "database_unchecked"

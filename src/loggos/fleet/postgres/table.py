@@ -17,8 +17,8 @@ from loggos.fleet.fleet_file.workload import default_spec, read_database
 from loggos.fleet.postgres.names import API_PORT, VOLUME
 from loggos.fleet.postgres.role_rules import role_problem
 from loggos.fleet.postgres.rules import REPLICAS_MAX, UPGRADE_LEVEL, VERSION_MIN, setting_problem
-from loggos.fleet.spec_levels import CAPACITY_LEVEL
-from loggos.fleet.workloads import Pairs, Postgres, VolumeSpec, WorkloadSpec
+from loggos.fleet.specs.levels import CAPACITY_LEVEL
+from loggos.fleet.specs.workloads import Pairs, Postgres, VolumeSpec, WorkloadSpec
 
 MEMORY_MIB_MIN: Final = 384  # Patroni and Barman need their share
 SIZE_MIB_MIN: Final = 256

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from loggos.fleet.export.manifests import TLS_SECRET
 from loggos.fleet.proxy.service import proxy_options
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 
 def differences(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:

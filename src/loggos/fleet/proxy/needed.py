@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from loggos.fleet.proxy.names import PROXY
 from loggos.fleet.proxy.service import proxy_among
 from loggos.fleet.proxy.table import default_proxy
-from loggos.fleet.workloads import SecretRef, WorkloadSpec
+from loggos.fleet.specs.workloads import SecretRef, WorkloadSpec
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 
 def missing_proxy(tables: FleetTables, specs: Sequence[WorkloadSpec]) -> list[WorkloadSpec]:

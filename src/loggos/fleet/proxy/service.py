@@ -9,8 +9,8 @@ from loggos.fleet.managed.interface import Managed
 from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.tables import FleetTables
 
 
 class _Proxy(Managed):

@@ -15,8 +15,8 @@ from loggos.fleet.fleet_file.values import parse_disk, parse_flag, parse_network
 from loggos.fleet.fleet_file.workload import default_spec, read_table
 from loggos.fleet.proxy.names import PROXY, PROXY_COMMAND, PROXY_VARIABLES
 from loggos.fleet.proxy.service import proxy_options
-from loggos.fleet.spec_levels import SPEC_LEVEL
-from loggos.fleet.workloads import READY_TCP, Acme, Pairs, ProxyTls, SecretRef, WorkloadSpec
+from loggos.fleet.specs.levels import SPEC_LEVEL
+from loggos.fleet.specs.workloads import READY_TCP, Acme, Pairs, ProxyTls, SecretRef, WorkloadSpec
 from loggos.protocols.proxy_certificates import HTTP_PORT, HTTPS_PORT
 
 ACME_KEYS: Final = ("email", "directory", "accept_terms", "ca")

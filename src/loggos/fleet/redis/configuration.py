@@ -10,7 +10,7 @@ from typing import Final
 from loggos.fleet.redis import names
 from loggos.fleet.redis.election import DOWN_AFTER_S, LEASE_S, Term
 from loggos.fleet.redis.instance import Instance, Member, own_port, secret_path, volume_path
-from loggos.fleet.workloads import Pairs
+from loggos.fleet.specs.workloads import Pairs
 
 GROUP: Final = "main"  # what Sentinel calls the primary and its replicas
 FENCED: Final = 99  # as min-replicas-to-write, it rejects every write

@@ -7,8 +7,8 @@ from typing import Final
 
 from loggos.fleet.export.dialect import Manifest, literal, object_name, workload_name
 from loggos.fleet.redis.configuration import data_settings
-from loggos.fleet.uses import REFERENCE
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.uses import REFERENCE
+from loggos.fleet.specs.workloads import WorkloadSpec
 
 REDIS_PORT: Final = 6379
 IMAGE: Final = "valkey/valkey:8"

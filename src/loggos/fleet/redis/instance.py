@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from loggos.fleet.redis import names
-from loggos.fleet.workloads import Pairs
+from loggos.fleet.specs.workloads import Pairs
 
 
 class Member(msgspec.Struct, frozen=True):

@@ -19,16 +19,16 @@ from loggos.fleet.redis.instance import Instance, Member, local_host
 from loggos.fleet.redis.programs import find_server
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.settings import LOOPBACK
-from loggos.fleet.table_rows import VolumeState
-from loggos.fleet.uses import variable_prefix
+from loggos.fleet.specs.uses import variable_prefix
+from loggos.fleet.state.table_rows import VolumeState
 
 if TYPE_CHECKING:
     from loggos.fleet.managed.interface import Host
     from loggos.fleet.postgres.credentials import Credentials
     from loggos.fleet.runner.interface import Launch
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.tables import FleetTables
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
 
 _CLIENTS: Final = ("redis-cli", "valkey-cli")
 

@@ -11,7 +11,7 @@ from loggos.fleet.redis.launch import instance_of, launcher_of
 
 if TYPE_CHECKING:
     from loggos.fleet.managed.interface import Host
-    from loggos.fleet.table_rows import Task
+    from loggos.fleet.state.table_rows import Task
 
 
 async def enforce(host: Host, task: Task) -> None:

@@ -9,7 +9,7 @@ from loggos.fleet.managed.interface import Managed
 from loggos.fleet.redis.names import login_variables, namespace_of
 
 if TYPE_CHECKING:
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
 
 REDIS_LEVEL: Final = 7
 

@@ -10,16 +10,16 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from loggos.base.sizes import format_size
+from loggos.fleet.managed.archive_status import ArchiveStatus
 from loggos.fleet.managed.interface import Trouble, Znodes
 from loggos.fleet.managed.views import PRIMARY, STANDBY, STREAMING, Activity, DatabaseView, Finding, InstanceView
-from loggos.fleet.postgres.archive_status import ArchiveStatus
 from loggos.fleet.redis.election import Report
 from loggos.fleet.redis.names import namespace_of
-from loggos.fleet.table_rows import RolloutState, Task, TaskState, Workload
-from loggos.fleet.volume_rules import why_waiting
+from loggos.fleet.rules.volumes import why_waiting
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState, Workload
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 STALE_MS: Final = 60_000  # four times the interval at which a launcher publishes
 NEARLY_FULL: Final = 0.9

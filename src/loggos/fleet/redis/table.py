@@ -15,7 +15,7 @@ from loggos.fleet.fleet_file.section import Section
 from loggos.fleet.fleet_file.values import integer, parse_disk
 from loggos.fleet.fleet_file.workload import default_spec, read_database
 from loggos.fleet.redis.names import API_PORT, SENTINEL_PORT, SNAPSHOT, VOLUME
-from loggos.fleet.workloads import Pairs, Redis, VolumeSpec, WorkloadSpec
+from loggos.fleet.specs.workloads import Pairs, Redis, VolumeSpec, WorkloadSpec
 
 MEMORY_MIB_MIN: Final = 128
 _DEFAULTS: Final = {"memory": "256MiB", "start_timeout": "15m", "stop_timeout": "2m"}

@@ -1,1 +1,1 @@
-"""The rows, commands and views with which an application is destroyed. operations/workloads/destruction.py does the work."""
+"""What the removal of an application would delete. operations/workloads/destruction.py does the work."""

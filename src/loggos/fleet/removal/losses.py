@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from loggos.fleet.applications import sets_retention
 from loggos.fleet.logs.policy import DEFAULT_RETENTION, retention_of
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.postgres.names import SEED_PREFIX
+from loggos.fleet.state.applications import sets_retention
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.tables import FleetTables
 
 
 def losses(tables: FleetTables, wanted: WorkloadSpec, *, is_applied: bool = True) -> Iterator[str]:

@@ -15,11 +15,11 @@ from loggos.base.errors import ConfigError
 from loggos.base.state_machine import Command
 from loggos.base.task_identity import PROFILE_FILE, SUBMIT_TOKEN_FILE
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.commands import FLEET, Admit
 from loggos.fleet.runner.interface import Launch
 from loggos.fleet.runner.layout import Layout
-from loggos.fleet.table_rows import Task
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.commands import FLEET, Admit
+from loggos.fleet.state.table_rows import Task
 from loggos.security import access_keys
 from loggos.security.credentials import SECRET_BYTES, format_secret, hash_secret
 from loggos.security.state_machine import USERS

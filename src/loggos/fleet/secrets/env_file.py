@@ -10,7 +10,7 @@ from typing import Final
 from dotenv.parser import Binding, parse_stream
 
 from loggos.base.errors import InputError
-from loggos.fleet.secrets.variables import is_reserved, is_variable
+from loggos.fleet.rules.secret_variables import is_reserved, is_variable
 from loggos.lib.tabular.text import decode_text
 from loggos.security.sealing import VALUE_BYTES_MAX
 

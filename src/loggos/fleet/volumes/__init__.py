@@ -1,1 +1,1 @@
-"""What an agent does with volumes. Their rules are in volume_rules.py and handlers/volumes.py."""
+"""What an agent does with volumes. Their rules are in rules/volumes.py and machine/handlers/volumes.py."""

@@ -6,13 +6,13 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from loggos.fleet.agent.calls import FleetRight, Routes, allows, commit, require
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import FleetRight, Routes, allows, commit, require
-from loggos.fleet.commands import CONDITIONS_LEVEL, DeleteVolumes
+from loggos.fleet.rules.volumes import is_wanted
 from loggos.fleet.runner.interface import VolumeUsage
 from loggos.fleet.runner.volumes import PARTIAL
-from loggos.fleet.table_rows import Volume, VolumeState
-from loggos.fleet.volume_rules import is_wanted
+from loggos.fleet.state.commands import CONDITIONS_LEVEL, DeleteVolumes
+from loggos.fleet.state.table_rows import Volume, VolumeState
 from loggos.fleet.volumes.views import VolumeListing, VolumeView
 from loggos.node.api import Arguments, Call, Route
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 
 from loggos.fleet.agent.launch import LaunchError
 from loggos.fleet.agent.monitor import RETRY_S
-from loggos.fleet.commands import ConfirmVolumes, DropVolume
 from loggos.fleet.runner.interface import Launch, RunnerUnavailableError, VolumeMount
-from loggos.fleet.table_rows import Task, Volume, VolumeState
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.commands import ConfirmVolumes, DropVolume
+from loggos.fleet.state.table_rows import Task, Volume, VolumeState
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

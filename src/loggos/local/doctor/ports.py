@@ -13,7 +13,7 @@ from typing import Final
 
 from loggos.app.services.registry import service_ports
 from loggos.base.addresses import split_address
-from loggos.fleet.config import fleet_section
+from loggos.fleet.agent.config import fleet_section
 from loggos.local.doctor.finding import Finding, listed
 from loggos.local.doctor.subject import AS_OWNER, RESPONSE_S, Subject
 from loggos.local.ports import PROXY_PORT

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from loggos.fleet.managed.registry import managed_of
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.tables import FleetTables
 
 RETRY_MS: Final = 30_000  # after a drill that could not finish; doubles with each one
 _DOUBLINGS_MAX: Final = 7

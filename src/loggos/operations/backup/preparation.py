@@ -10,13 +10,13 @@ import asyncio
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.commands import FLEET
+from loggos.fleet.machine.volume_copies import COPY_S, backup_settings
+from loggos.fleet.managed.archive_status import FLUSH_S
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.postgres.archive_status import FLUSH_S
-from loggos.fleet.volumes.copies import COPY_S, backup_settings
+from loggos.fleet.state.commands import FLEET
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
     from loggos.node.config import NodeConfig
     from loggos.node.state_machine_registry import StateMachineRegistry
 

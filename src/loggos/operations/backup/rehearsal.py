@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from loggos.fleet.commands import FLEET
-from loggos.fleet.table_rows import Rehearsal
+from loggos.fleet.state.commands import FLEET
+from loggos.fleet.state.table_rows import Rehearsal
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
     from loggos.node.state_machine_registry import StateMachineRegistry
 
 

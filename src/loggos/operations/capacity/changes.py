@@ -14,8 +14,8 @@ from loggos.client.admin_api import AdminError
 from loggos.fleet.api.settings import differences
 from loggos.fleet.api.views import Applied, Details, Difference
 from loggos.fleet.impact.inputs import ClusterState
-from loggos.fleet.measure.headroom import Headroom, rate
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.headroom import Headroom, rate
 from loggos.operations.capacity.headroom import read_headroom
 from loggos.operations.capacity.headroom_client import RETRY_S
 from loggos.operations.capacity.sizing import PERCENTILE, Sizing

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 import numpy as np
 
-from loggos.fleet.history.forecasts import DAY_S
+from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.history.series import Key
 from loggos.operations.capacity.usage import HOUR_S, Points, Usage
 from loggos.planner.fit.service_demands import fit_demand

@@ -9,8 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.client.admin_api import AdminError
+from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.history.api import History
-from loggos.fleet.history.forecasts import PlanInputs
 from loggos.fleet.history.parts import PART
 from loggos.fleet.history.series import Key
 from loggos.fleet.volumes.views import VolumeListing, VolumeView

@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 
 from loggos.base.errors import InputError
-from loggos.fleet.history.forecasts import DAY_S, KeptForecast, Peak, Resource
+from loggos.fleet.api.forecasts import DAY_S, KeptForecast, Peak, Resource
 from loggos.operations.capacity.peaks import DAYS_MIN, Daily, Hourly
 from loggos.planner.forecast.forecast import forecast
 from loggos.planner.forecast.history import MISSING_SHARE_MAX

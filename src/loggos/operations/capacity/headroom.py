@@ -8,7 +8,7 @@ from loggos.fleet.history.series import Key
 from loggos.fleet.measure.estimate import headroom_of
 from loggos.fleet.measure.estimate_api import WEEK_S
 from loggos.fleet.measure.estimate_steps import METRICS, Step, steps_of
-from loggos.fleet.measure.headroom import Headroom
+from loggos.fleet.state.headroom import Headroom
 from loggos.operations.capacity.headroom_client import ask_headroom
 from loggos.operations.capacity.usage import HOUR_S, Points, Usage, replica_counts, services_of
 

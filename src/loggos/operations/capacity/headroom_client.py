@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.client.admin_api import AdminError
-from loggos.fleet.measure.headroom import ROUTE, Headroom
+from loggos.fleet.state.headroom import ROUTE, Headroom
 
 if TYPE_CHECKING:
     from loggos.client.fleet.api import FleetClient

@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from loggos.fleet.bounds import COUNT_MAX
 from loggos.fleet.history.series import Key
-from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.placement.node_loss import NodeLoss, fit_without_each_node
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import TaskState
-from loggos.fleet.workloads import Signal, WorkloadSpec
+from loggos.fleet.specs.bounds import COUNT_MAX
+from loggos.fleet.specs.workloads import Signal, WorkloadSpec
+from loggos.fleet.state.headroom import Headroom
+from loggos.fleet.state.table_rows import TaskState
 from loggos.operations.capacity.growth import Growth
 from loggos.operations.capacity.peaks import Hourly, hourly_means
 from loggos.operations.capacity.usage import Points, services_of

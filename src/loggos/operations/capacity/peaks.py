@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from loggos.fleet.history.forecasts import DAY_S, Resource
+from loggos.fleet.api.forecasts import DAY_S, Resource
 from loggos.fleet.history.merge import Point
 from loggos.operations.capacity.usage import HOUR_S, Points
 

@@ -10,15 +10,15 @@ import numpy as np
 
 from loggos.base.errors import InputError
 from loggos.base.plurals import counted
-from loggos.fleet.history.forecasts import DAY_S, HISTORY_DAYS, Peak, Resource
+from loggos.fleet.api.forecasts import DAY_S, HISTORY_DAYS, Peak, Resource
 from loggos.fleet.history.series import Key
 from loggos.fleet.impact.engine import answer, each_loss, what_if
 from loggos.fleet.impact.inputs import Holdings, Scenario
 from loggos.fleet.impact.results import Answer, Impact
-from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.placement.node_loss import NodeLoss, reopened, unavailable_nodes
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.table_rows import VolumeState
+from loggos.fleet.state.headroom import Headroom
+from loggos.fleet.state.table_rows import VolumeState
 from loggos.operations.capacity import growth
 from loggos.operations.capacity.costs import RequestCost, request_cost
 from loggos.operations.capacity.filling import Filling, node_fillings

@@ -20,8 +20,8 @@ from loggos.fleet.impact.engine import each_loss, what_if
 from loggos.fleet.impact.inputs import ClusterState, Scenario
 from loggos.fleet.impact.results import Verdict
 from loggos.fleet.impact.wording import losses_sentence, outcome
-from loggos.fleet.table_rows import FleetNode
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode
 from loggos.operations.capacity.state import RECENT_S
 from loggos.operations.capacity.usage import Usage
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from loggos.base.sizes import format_size
-from loggos.fleet.history.forecasts import DAY_S, Resource
+from loggos.fleet.api.forecasts import DAY_S, Resource
 from loggos.fleet.impact.results import Answer, Impact
 from loggos.fleet.impact.wording import (
     HOLDS,

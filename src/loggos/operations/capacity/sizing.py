@@ -18,12 +18,12 @@ import msgspec
 
 from loggos.base.plurals import counted
 from loggos.fleet.agent.schedules import next_due
-from loggos.fleet.constraints import admits
 from loggos.fleet.fleet_file.values import CPU_MILLI_MAX, MEMORY_MIB_MAX
 from loggos.fleet.history.merge import Point
 from loggos.fleet.managed.registry import managed_of
-from loggos.fleet.table_rows import FleetNode
-from loggos.fleet.workloads import RELEASE, Kind, Signal, WorkloadSpec, scoped
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.specs.workloads import RELEASE, Kind, Signal, WorkloadSpec, scoped
+from loggos.fleet.state.table_rows import FleetNode
 from loggos.operations.capacity.leaks import Leak, find_leak, is_growing
 from loggos.operations.capacity.trend import DAY_S, HOUR_S
 

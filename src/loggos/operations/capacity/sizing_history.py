@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from loggos.client.admin_api import AdminError
+from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.api.views import ChangeView, Details, NodeDetails, RevisionDetails
 from loggos.fleet.history.api import History
-from loggos.fleet.history.forecasts import DAY_S
 from loggos.fleet.history.series import SIZING_METRICS
 from loggos.fleet.measure.estimate_api import RECENT_SAMPLES
-from loggos.fleet.table_rows import FleetNode
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.table_rows import FleetNode
 from loggos.operations.capacity.sizing import ByMetric, Setting
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.history.forecasts import DAY_S
+from loggos.fleet.api.forecasts import DAY_S
 from loggos.fleet.history.series import Key
 from loggos.fleet.impact.inputs import ClusterState, Holdings, Miss, Use
 from loggos.operations.capacity.headroom import headrooms

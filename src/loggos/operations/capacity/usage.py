@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from loggos.client.admin_api import AdminError
+from loggos.fleet.api.forecasts import DAY_S, HISTORY_DAYS, PlanInputs
 from loggos.fleet.history.api import History
-from loggos.fleet.history.forecasts import DAY_S, HISTORY_DAYS, PlanInputs
 from loggos.fleet.history.merge import Point, Series
 from loggos.fleet.history.series import Key
 from loggos.fleet.measure.estimate_api import RECENT_SAMPLES as RECENT_SAMPLES
-from loggos.fleet.measure.headroom import Headroom
 from loggos.fleet.objectives.standing import Standing, Standings
 from loggos.fleet.placement.tables import Tables
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.headroom import Headroom
 from loggos.operations.capacity.headroom_client import RETRY_S, ask_headroom
 from loggos.operations.capacity.sizing import Sizing, sizing_of
 from loggos.operations.capacity.sizing_history import read_history

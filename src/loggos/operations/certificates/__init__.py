@@ -1,1 +1,1 @@
-"""The proxy's certificates from an ACME CA: which hosts need one, their orders, and their renewal (docs/decisions/proxy.md)."""
+"""The proxy's certificates: which hosts need one, how they are stored, and how they reach the proxies. acme/ orders them."""

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from loggos.base.addresses import join_address
 from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.agent.calls import FleetRight, allows, require
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import FleetRight, allows, require
-from loggos.fleet.bounds import WORKLOADS_MAX
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.bounds import WORKLOADS_MAX
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.operations.certificates import hosts

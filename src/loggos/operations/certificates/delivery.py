@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from loggos.base.ids import Index
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.interface import Launch
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
     from loggos.node.remote.client import RemoteLog
 
 logger = logging.getLogger("loggos.fleet")

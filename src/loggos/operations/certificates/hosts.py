@@ -11,14 +11,14 @@ import msgspec
 
 from loggos.base.errors import ConfigError
 from loggos.fleet.proxy.names import PROXY
-from loggos.fleet.workloads import Acme, WorkloadSpec
+from loggos.fleet.specs.workloads import Acme, WorkloadSpec
 from loggos.operations.settings import ROWS_PER_KIND_MAX
 from loggos.protocols.proxy_certificates import CERTIFICATE_VARIABLE, KEY_VARIABLE, covering_names
 from loggos.protocols.routes import split_route
 from loggos.security.sealing import unseal
 
 if TYPE_CHECKING:
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.tables import FleetTables
 
 HOSTS_MAX: Final = ROWS_PER_KIND_MAX
 _PRIVATE_SUFFIXES: Final = (".localhost", ".local", ".internal", ".test", ".example", ".invalid", ".home.arpa")

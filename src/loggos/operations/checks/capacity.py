@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from loggos.client.fleet.api import FleetClient
-from loggos.fleet.history.forecasts import DAY_S, Resource
+from loggos.fleet.api.forecasts import DAY_S, Resource
 from loggos.operations.capacity.filling import FULL, Filling, node_fillings, span
 from loggos.operations.capacity.filling_reader import TrendHistory, explained
 from loggos.operations.capacity.peaks import Daily, cluster_use, daily_peaks

@@ -8,10 +8,10 @@ from typing import Final
 import msgspec
 
 from loggos.client.fleet.api import FleetClient
+from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.history.api import CurrentUse
-from loggos.fleet.history.forecasts import PlanInputs
 from loggos.fleet.history.series import NearLimit
-from loggos.fleet.workloads import Kind
+from loggos.fleet.specs.workloads import Kind
 from loggos.operations.capacity.leaks import Leak
 from loggos.operations.capacity.sizing import leak_of
 from loggos.operations.capacity.sizing_history import read_history

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.api.calls import FleetRight, Routes, allows
+from loggos.fleet.agent.calls import FleetRight, Routes, allows
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.history.series import DATABASE_METRICS, Key
 from loggos.fleet.managed.registry import is_database

@@ -12,15 +12,15 @@ import msgspec
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError, LoggosError, NotReadyError
-from loggos.fleet.api.calls import FleetRight, FleetRoute, Routes, require
+from loggos.fleet.agent.calls import FleetRight, FleetRoute, Routes, require
 from loggos.fleet.api.views import Refusal, Submission
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE, STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.postgres.archive import Contents, reaches
-from loggos.fleet.postgres.archive_status import FLUSHED_ZNODE, STATUS_ZNODE, ArchiveStatus, utc_text
 from loggos.fleet.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.postgres.rules import version_change_problem
-from loggos.fleet.table_rows import VolumeState
-from loggos.fleet.validation import NAME_RULE, is_name
-from loggos.fleet.workloads import WorkloadSpec, scoped
+from loggos.fleet.rules.validation import NAME_RULE, is_name
+from loggos.fleet.specs.workloads import WorkloadSpec, scoped
+from loggos.fleet.state.table_rows import VolumeState
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.operations.databases.znodes import data_version, publish, published, with_znodes
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.api.workloads import Submit
     from loggos.fleet.postgres.launch import DatabaseStep
-    from loggos.operations.workloads.code_store import CodeStore, StoredArchives
+    from loggos.operations.artifacts.code_store import CodeStore, StoredArchives
 
 T = TypeVar("T")
 

@@ -23,13 +23,13 @@ from loggos.base.errors import LoggosError
 from loggos.base.sizes import format_size
 from loggos.client.fleet.api import FleetClient
 from loggos.coordination.state_machine import CoordinationStateMachine
-from loggos.fleet.bounds import NAME_CHARS_MAX
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.managed.archive_status import FLUSHED_ZNODE
 from loggos.fleet.postgres.archive import FETCH_AHEAD, SEGMENT_BYTES, BaseBackup, parse_backup
-from loggos.fleet.postgres.archive_status import FLUSHED_ZNODE
 from loggos.fleet.postgres.drill_task import READY, Message, Report, Request
 from loggos.fleet.postgres.names import archive_bucket, namespace_of
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.specs.bounds import NAME_CHARS_MAX
 from loggos.operations.backup.drills import Drill, drilled_databases
 from loggos.operations.backup.messages import BackupError
 from loggos.operations.backup.store import StoreError
@@ -40,7 +40,7 @@ from loggos.operations.partial_restore.source import BackupReader
 
 if TYPE_CHECKING:
     from loggos.client.files.filesystem import LoggosFileSystem
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.operations.backup.manifest import Manifest
     from loggos.operations.backup.repository import Repository
     from loggos.security.profile import Profile

@@ -10,22 +10,22 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
+from loggos.fleet.agent.calls import FleetRight, Routes, commit
 from loggos.fleet.api.admission import impossible_resources
-from loggos.fleet.api.calls import FleetRight, Routes, commit
 from loggos.fleet.api.sessions import CPU_MILLI_MAX, STOP_MS_MAX, OfSession
 from loggos.fleet.api.workload_rows import find_rows
-from loggos.fleet.applications import scope_of
-from loggos.fleet.commands import Apply
 from loggos.fleet.fleet_file.keys import PRIORITY_MAX
 from loggos.fleet.fleet_file.workload import default_resources, default_timing
-from loggos.fleet.postgres.archive_status import WANTED_ZNODE
+from loggos.fleet.managed.archive_status import WANTED_ZNODE
 from loggos.fleet.postgres.drill_task import COMMAND, DRILL, MEMORY_MIB
-from loggos.fleet.workloads import Kind, LabelConstraint, Session, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, LabelConstraint, Session, WorkloadSpec
+from loggos.fleet.state.applications import scope_of
+from loggos.fleet.state.commands import Apply
 from loggos.node.api import ApiError, Call, Route
 from loggos.node.feature_levels import level_not_active_error
+from loggos.operations.artifacts.code_store import CodeStore, StoredArchives
 from loggos.operations.databases.archive_api import Named
 from loggos.operations.databases.znodes import publish
-from loggos.operations.workloads.code_store import CodeStore, StoredArchives
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent

@@ -18,8 +18,8 @@ from loggos.fleet.postgres.rules import REPLICAS_MAX
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.postgres.launch import DatabaseStep
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.table_rows import Task
+    from loggos.fleet.state.tables import FleetTables
 
 CHECK_S: Final = 1.0
 SETTLED_S: Final = 30.0  # between the checks of a database that has no other task, and already commits alone

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from loggos.base.errors import LoggosError
-from loggos.fleet.api.calls import FleetRight, Routes
+from loggos.fleet.agent.calls import FleetRight, Routes
 from loggos.fleet.api.workload_rows import find_rows
 from loggos.fleet.managed.registry import is_database
 from loggos.fleet.postgres.launch import DatabaseStep

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec.structs import replace
 
-from loggos.fleet.api.calls import FleetRight, Routes
+from loggos.fleet.agent.calls import FleetRight, Routes
 from loggos.fleet.postgres.generations import Generation
 from loggos.fleet.postgres.names import namespace_of
 from loggos.fleet.postgres.rules import UPGRADE_LEVEL
 from loggos.fleet.postgres.upgrade_record import CHECKING, DONE, UPGRADE_ZNODE, Upgrade
-from loggos.fleet.table_rows import RolloutState, VolumeState
+from loggos.fleet.state.table_rows import RolloutState, VolumeState
 from loggos.node.api import ApiError, Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
 from loggos.operations.databases.archive_api import Named

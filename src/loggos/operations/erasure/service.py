@@ -17,8 +17,8 @@ from loggos.base.timeouts import is_set_within
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.context import paced
 from loggos.files.state_machine import FILES, FilesStateMachine
-from loggos.fleet.commands import FLEET
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.commands import FLEET
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.log_listeners import BaseLogListener
 from loggos.node.membership.nodes import current_nodes
@@ -42,7 +42,7 @@ from loggos.operations.erasure.messages import (
     decode,
 )
 from loggos.operations.erasure.worker import ErasureWorker
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.protocols.kafka.topic_config import COMPACT
 from loggos.security.log_topics import log_topic
 from loggos.streams.state_machine import STREAMS, StreamsMachine

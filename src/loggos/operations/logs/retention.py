@@ -7,8 +7,8 @@ from typing import Final
 from loggos.base.state_machine import Command
 from loggos.fleet.logs.policy import retention_of
 from loggos.fleet.runner.log_limits import DISK_SHARE, equal_share
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import LogRetention
+from loggos.fleet.specs.workloads import LogRetention
+from loggos.fleet.state.tables import FleetTables
 from loggos.protocols.kafka.topic_config import CREATE_TIME, DELETE, FOREVER, LOG_SCHEMA, SCHEMA
 from loggos.security.log_topics import LOG_TOPIC_PREFIX
 from loggos.streams.topics.changes import ChangeSettings

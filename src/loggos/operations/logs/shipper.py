@@ -21,12 +21,12 @@ from msgspec.structs import replace
 from loggos.base.errors import LoggosError
 from loggos.base.ids import NodeId
 from loggos.base.sizes import format_size
-from loggos.fleet.commands import FLEET
 from loggos.fleet.logs.entries import NOTICES, Page, Position
 from loggos.fleet.logs.policy import retention_of
 from loggos.fleet.runner.interface import RunnerUnavailableError
-from loggos.fleet.spec_levels import RELEASES_LEVEL
-from loggos.fleet.workloads import LogRetention
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import LogRetention
+from loggos.fleet.state.commands import FLEET
 from loggos.operations.logs.brokers import broker_addresses, connect
 from loggos.operations.problems.kinds import problem
 from loggos.operations.problems.messages import AgentReport

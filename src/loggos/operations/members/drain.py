@@ -14,14 +14,14 @@ from loggos.base.state_machine import Command, CommandRejectedError
 from loggos.files.blocks.manager import BlockManager
 from loggos.files.context import paced, resolve_future
 from loggos.files.state_machine import FilesStateMachine
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.membership.nodes import current_nodes
 from loggos.node.proposals import OUTCOME_TIMEOUT_S, Proposer
 from loggos.node.registrations.state_machine import DRAIN_LEVEL, MEMBERS, CancelDrain, Drain, RegistrationState, StartDrain
 from loggos.node.replica import Replica
 from loggos.operations.members.drain_progress import DrainProgress, DrainSurvey
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.streams.broker_racks import broker_layout
 from loggos.streams.state_machine import StreamsMachine
 from loggos.streams.topics.commands import Topics

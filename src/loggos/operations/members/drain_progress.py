@@ -10,10 +10,10 @@ from loggos.base.plurals import counted
 from loggos.base.volume_loss import volume_obstacle
 from loggos.files.blocks import placement
 from loggos.files.blocks.table_rows import AdminState, Block, DataNodes
-from loggos.fleet.constraints import admits
-from loggos.fleet.room import Room, can_restart_gang
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import TaskState, VolumeState
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.rules.constraints import admits
+from loggos.fleet.rules.room import Room, can_restart_gang
+from loggos.fleet.state.table_rows import TaskState, VolumeState
 from loggos.node.registrations.state_machine import Drain
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import Topics

@@ -16,8 +16,8 @@ from loggos.base.errors import NotReadyError
 from loggos.base.plurals import counted
 from loggos.base.state_machine import CommandRejectedError
 from loggos.files.context import paced
-from loggos.fleet.table_rows import Cause, Condition, TaskState
-from loggos.fleet.workloads import TRIAL
+from loggos.fleet.specs.workloads import TRIAL
+from loggos.fleet.state.table_rows import Cause, Condition, TaskState
 from loggos.node.feature_levels import level_not_active_error
 from loggos.node.membership.manager import MembershipManager
 from loggos.node.membership.messages import MemberStatus

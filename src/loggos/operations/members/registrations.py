@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from loggos.fleet.commands import AGENT
+from loggos.fleet.state.commands import AGENT
 from loggos.node.registrations.failure_detector import FailureDetector
 from loggos.node.registrations.handover import LeaderHandover
 from loggos.node.registrations.state_machine import Registration
 from loggos.node.replica import Replica
 from loggos.operations.members.zones import ZoneRecorder
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 
 
 class MembersNodeService(NodeService):

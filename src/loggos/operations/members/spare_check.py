@@ -12,8 +12,8 @@ from collections.abc import Collection, Sequence
 from loggos.base.plurals import counted
 from loggos.files.blocks import placement
 from loggos.files.blocks.table_rows import Block, DataNodes
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.volume_rules import replicas_down
+from loggos.fleet.rules.volumes import replicas_down
+from loggos.fleet.state.tables import FleetTables
 from loggos.node.membership.messages import MemberStatus
 from loggos.streams.topics.broker_settings import topic_defaults
 from loggos.streams.topics.commands import Topics

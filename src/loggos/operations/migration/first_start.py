@@ -31,9 +31,9 @@ from loggos.base.timeouts import is_set_within
 from loggos.node.peers import PeerMesh
 from loggos.node.startup import NOTHING_TO_REJOIN, ClusterMember
 from loggos.node.wire import BootstrapState, Hello, ImportOffer
-from loggos.operations.backup.restore import leave_former_cluster
 from loggos.operations.migration.import_checks import NOT_COMPARED, check_import
 from loggos.operations.migration.import_record import DISCARD_CLUSTER, DROPPED, PENDING, RECORD, ImportRecord, read_record
+from loggos.operations.restore.from_backup import leave_former_cluster
 from loggos.operations.runtime.running_node import RunningNode
 from loggos.storage import identity, snapshots
 

@@ -31,7 +31,6 @@ from loggos.node.config import CoordinationConfig, NodeConfig
 from loggos.node.feature_levels import NEWEST_LEVEL
 from loggos.node.state_machine_registry import StateMachineRegistry
 from loggos.node.wire import ImportOffer
-from loggos.operations.backup.restore import write_first_state
 from loggos.operations.migration.conversion import Warn, convert
 from loggos.operations.migration.datadir.data_tree import DataTree
 from loggos.operations.migration.datadir.listing import VERSION_FOLDER, version_folder
@@ -46,7 +45,8 @@ from loggos.operations.migration.import_record import (
     ImportRecord,
     is_node_state,
 )
-from loggos.operations.recovery import offline_registry
+from loggos.operations.restore.from_backup import write_first_state
+from loggos.operations.restore.recovery import offline_registry
 from loggos.storage import file_io, snapshots
 from loggos.storage.identity import RESTORING
 

@@ -37,13 +37,13 @@ class Duty(msgspec.Struct, frozen=True):
 
 DUTIES: Final = (
     Duty("alerts", "loggos.operations.alerts.duty:run", ("alert", "heartbeat", "alert-test"), 300),
-    Duty("backups", "loggos.operations.backup.schedule_duty:run", ("backup-schedule",), 3600),
+    Duty("backups", "loggos.operations.scheduled_backups.duty:run", ("backup-schedule",), 3600),
     Duty("offsite", "loggos.operations.offsite.duty:run", ("backup-schedule", "backup-offsite"), 3600),
 )
 # It runs only on the leader, and also without a setting if there is something to check.
 SLOW_CHECKS: Final = Duty("checks", "loggos.operations.checks.duty:run", ("checks",), 900)
 # It runs only on the leader, while [proxy.acme] is set.
-CERTIFICATES: Final = Duty("certificates", "loggos.operations.certificates.duty:run", (), 900)
+CERTIFICATES: Final = Duty("certificates", "loggos.operations.acme.duty:run", (), 900)
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):

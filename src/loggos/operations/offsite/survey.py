@@ -14,10 +14,10 @@ from loggos.coordination.commands import MACHINE_ID
 from loggos.files.ids import ROOT
 from loggos.files.namespace.inodes import Directory
 from loggos.files.state_machine import FILES, FilesStateMachine
-from loggos.fleet.commands import FLEET
 from loggos.fleet.managed.registry import managed_of
 from loggos.fleet.postgres.archive import SEGMENT_BYTES
 from loggos.fleet.postgres.names import ARCHIVE_PREFIX, namespace_of
+from loggos.fleet.state.commands import FLEET
 from loggos.operations.backup.records import read_destinations
 from loggos.operations.backup.schedule import row_name
 from loggos.operations.backup.state_machine import BACKUPS, BackupsStateMachine
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from loggos.coordination.state_machine import CoordinationStateMachine
     from loggos.coordination.tree import Znode
     from loggos.files.namespace.tree import InodeTree
-    from loggos.fleet.table_rows import Workload
-    from loggos.fleet.tables import FleetTables
+    from loggos.fleet.state.table_rows import Workload
+    from loggos.fleet.state.tables import FleetTables
     from loggos.node.state_machine_registry import StateMachineRegistry
     from loggos.operations.problems.model import Problem
 

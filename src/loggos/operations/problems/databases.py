@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from loggos.fleet.managed.interface import Managed
 from loggos.fleet.managed.views import PAGE, DatabaseView
-from loggos.fleet.table_rows import VolumeState, Workload
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.volume_rules import replicas_down, why_waiting
+from loggos.fleet.rules.volumes import replicas_down, why_waiting
+from loggos.fleet.state.table_rows import VolumeState, Workload
+from loggos.fleet.state.tables import FleetTables
 from loggos.operations.problems.grouping import Found, outages
 from loggos.operations.problems.kinds import problem
 

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from loggos.base.plurals import counted
-from loggos.fleet.tables import FleetTables
+from loggos.fleet.state.tables import FleetTables
 from loggos.operations.certificates.hosts import OrderPlan, own_certificates, proxy_spec
 from loggos.operations.certificates.state import WARNING_SHARE, AccountState, HostState
 from loggos.operations.certificates.views import ordered_view, revocation_views, utc

@@ -17,13 +17,13 @@ from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.schedules import check_cron, next_due
 from loggos.fleet.api.diagnosis import NODE_ADVICE, diagnose, has_lost_bucket
 from loggos.fleet.api.workload_rows import WorkloadRows
-from loggos.fleet.applications import Application, AppRelease
+from loggos.fleet.machine.state_machine import FleetStateMachine
 from loggos.fleet.managed.registry import built_in, managed_of
-from loggos.fleet.removal.commands import SHARED, DestroyApplication, Destruction
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Condition, FleetNode, RolloutState, Run, RunState, Task, TaskState
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import RELEASE, scoped
+from loggos.fleet.specs.workloads import RELEASE, scoped
+from loggos.fleet.state.applications import Application, AppRelease
+from loggos.fleet.state.removal_commands import SHARED, DestroyApplication, Destruction
+from loggos.fleet.state.table_rows import Condition, FleetNode, RolloutState, Run, RunState, Task, TaskState
+from loggos.fleet.state.tables import FleetTables
 from loggos.operations.problems.grouping import Found, outages
 from loggos.operations.problems.kinds import REBOOT_S, SETTLE_S, problem
 from loggos.operations.problems.metrics import WorkloadSample

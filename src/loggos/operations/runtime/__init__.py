@@ -1,1 +1,1 @@
-"""A running node as operations and the admin API see it, with the services for its security and its settings."""
+"""A running node as the admin API sees it, with its services for security, settings, problems, backups and the monitor."""

@@ -22,15 +22,15 @@ from loggos.node.node_metrics import REPLICA_METRICS, ReplicaMetrics
 from loggos.node.registrations.state_machine import MembersStateMachine
 from loggos.node.replica import Replica
 from loggos.node.startup import ClusterMember
-from loggos.operations.backup.node_service import BackupsNodeService
 from loggos.operations.erasure.service import ErasureService
 from loggos.operations.members.drain import PlacementService
 from loggos.operations.members.maintenance import MaintenanceOperations
 from loggos.operations.members.registrations import MembersNodeService
-from loggos.operations.problems.node_service import ProblemsNodeService
+from loggos.operations.runtime.backups_service import BackupsNodeService
+from loggos.operations.runtime.problems_service import ProblemsNodeService
 from loggos.operations.runtime.security_service import SecurityNodeService
-from loggos.operations.runtime.service import NodeService
 from loggos.operations.runtime.settings_service import SettingsNodeService
+from loggos.operations.service import NodeService
 from loggos.security.access import AccessControl
 
 

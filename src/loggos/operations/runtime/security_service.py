@@ -15,7 +15,7 @@ from loggos.node.registrations.state_machine import RegistrationState
 from loggos.node.replica import Replica
 from loggos.operations.runtime.access import ACCESS_METRICS, ProcessSecurity, UsersListener
 from loggos.operations.runtime.security_reports import CONTROL, ProcessId, SecurityReports
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.security.access_keys import ResealAccessKeys
 from loggos.security.state_machine import USERS, UsersStateMachine
 

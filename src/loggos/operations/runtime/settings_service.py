@@ -17,7 +17,7 @@ from loggos.node.feature_levels import level_not_active_error
 from loggos.node.proposals import Proposer
 from loggos.node.replica import Replica
 from loggos.operations.runtime.access import NodeTls
-from loggos.operations.runtime.service import NodeService, ServiceContext
+from loggos.operations.service import NodeService, ServiceContext
 from loggos.operations.settings import (
     SETTINGS,
     PutSetting,

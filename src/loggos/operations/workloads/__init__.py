@@ -1,1 +1,1 @@
-"""What the fleet's workloads need from other services: uploaded code and images, history, logs, and jobs."""
+"""What the fleet's workloads need from other services: buckets, history, logs, jobs, and the deletion of their data."""

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.addresses import split_address
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.applications import is_release_command
-from loggos.fleet.buckets import s3_servers
 from loggos.fleet.managed.registry import managed_of
+from loggos.fleet.rules.buckets import s3_servers
 from loggos.fleet.runner.layout import Layout
+from loggos.fleet.state.applications import is_release_command
 from loggos.operations.workloads.stored_data import provide_bucket
 from loggos.protocols.s3_variables import CA_VARIABLES, KEY_VARIABLES, s3_variables
 from loggos.security.access_keys import derived_secret
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.secrets.credentials import TaskCredentials
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.workloads import WorkloadSpec
-    from loggos.operations.workloads.code_store import CodeStore
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
+    from loggos.operations.artifacts.code_store import CodeStore
 
 CA_FILE: Final = ".ca-bundle.pem"  # no secret's name starts with a dot
 # Each group is one setting. Half of ours beside half of the user's would work with neither server.

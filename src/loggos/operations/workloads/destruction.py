@@ -1,4 +1,4 @@
-"""An agent's part in destroying an application. fleet/removal/commands.py describes the steps.
+"""An agent's part in destroying an application. fleet/state/removal_commands.py describes the steps.
 
 Each step can be repeated, and is reported only after a second look has found nothing. So any agent can take over at any moment.
 Things are deleted by name, so an agent confirms with the leader before each deletion that no other has finished its step.
@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from loggos.base.errors import LoggosError, NotReadyError
 from loggos.base.state_machine import CommandRejectedError
 from loggos.fleet.agent.account_sweeper import kept_accounts
-from loggos.fleet.api.calls import commit
-from loggos.fleet.applications import prefix_of, scope_of
-from loggos.fleet.bounds import COMMAND_ROWS_MAX, clipped
+from loggos.fleet.agent.calls import commit
 from loggos.fleet.code.request import CACHES
-from loggos.fleet.commands import DeleteVolumes
 from loggos.fleet.postgres.names import authority_file
-from loggos.fleet.removal.commands import SHARED, Destruction, ReportDestruction, hosts_of, seeded_databases
 from loggos.fleet.removal.views import Item
 from loggos.fleet.runner.interface import RunnerUnavailableError
 from loggos.fleet.runner.layout import Layout
 from loggos.fleet.runner.protocol import UNKNOWN_CALL
+from loggos.fleet.specs.bounds import COMMAND_ROWS_MAX, clipped
+from loggos.fleet.state.applications import prefix_of, scope_of
+from loggos.fleet.state.commands import DeleteVolumes
+from loggos.fleet.state.removal_commands import SHARED, Destruction, ReportDestruction, hosts_of, seeded_databases
 from loggos.node.api import ApiError
 from loggos.operations.certificates.state import CERTIFICATE
 from loggos.operations.databases.znodes import with_znodes
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.logs.node_logs import NodeLogs
     from loggos.fleet.runner.client import RunnerClient
+    from loggos.operations.artifacts.code_store import CodeStore
     from loggos.operations.certificates.delivery import CertificateDelivery
-    from loggos.operations.workloads.code_store import CodeStore
 
 T = TypeVar("T")
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from loggos.base.ids import NodeId
 from loggos.base.limits import METRICS_AGE_MS_MAX
-from loggos.fleet.agent.autoscaler import DATA, Autoscaler
 from loggos.fleet.api.fit import FitApi
+from loggos.fleet.api.forecasts import PlanApi
+from loggos.fleet.autoscaling.autoscaler import DATA, Autoscaler
 from loggos.fleet.history.api import HistoryApi
 from loggos.fleet.history.archive import FILES_KEPT, Archiver
-from loggos.fleet.history.forecasts import PlanApi
 from loggos.fleet.history.parts import Parts
 from loggos.fleet.history.recorder import Recorder
 from loggos.fleet.history.sampler import Reading
@@ -27,7 +27,7 @@ from loggos.operations.databases.activity import ActivityReader
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.operations.workloads.code_store import CodeStore
+    from loggos.operations.artifacts.code_store import CodeStore
     from loggos.protocols.service_watch import Traffic
 
 SERIES: Final[dict[str, tuple[Scope, str]]] = {

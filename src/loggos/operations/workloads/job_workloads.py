@@ -14,7 +14,7 @@ from loggos.base.errors import InputError
 from loggos.client.admin_api import AdminError
 from loggos.client.fleet.api import FleetClient
 from loggos.fleet.api.views import Details, Submission
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.jobs.records import JobError
 
 _NAME_CHARS_MAX: Final = 44  # with a hash and a suffix, this fits the 63 characters of a workload's name

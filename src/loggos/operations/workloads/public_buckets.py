@@ -8,9 +8,9 @@ from loggos.files.commands import SetPublicPrefixes
 from loggos.files.namespace import object_metadata as stored
 from loggos.files.namespace.public_prefixes import PublicPrefixes
 from loggos.files.objects.public import encode_prefixes
-from loggos.fleet.buckets import CREATOR, is_preview_bucket, publishers
-from loggos.fleet.tables import FleetTables
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.rules.buckets import CREATOR, is_preview_bucket, publishers
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.tables import FleetTables
 from loggos.node.controller import Changed
 
 CHECK_MS: Final = 5_000  # finds a bucket that a user has created again; watching the directories would slow every upload

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from loggos.fleet.agent.calls import FleetRight, Routes, allows, commit, require, require_submit
 from loggos.fleet.api.admission import require_bucket
-from loggos.fleet.api.calls import FleetRight, Routes, allows, commit, require, require_submit
 from loggos.fleet.api.choices import OfApplication
-from loggos.fleet.applications import prefix_of, scope_of
 from loggos.fleet.managed.registry import is_database, managed_of
 from loggos.fleet.postgres.names import SEED_PREFIX, archive_bucket
-from loggos.fleet.removal.commands import DestroyApplication, hosts_of, seeded_databases
 from loggos.fleet.removal.views import Inventory, Item
-from loggos.fleet.spec_levels import RELEASES_LEVEL
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.state.applications import prefix_of, scope_of
+from loggos.fleet.state.removal_commands import DestroyApplication, hosts_of, seeded_databases
 from loggos.fleet.volumes.api import ListVolumes
 from loggos.node.api import Arguments, Call, Route
 from loggos.node.feature_levels import level_not_active_error
@@ -24,8 +24,8 @@ from loggos.security.log_topics import log_topic
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
+    from loggos.fleet.specs.workloads import WorkloadSpec
     from loggos.fleet.volumes.api import VolumeApi
-    from loggos.fleet.workloads import WorkloadSpec
     from loggos.operations.workloads.destruction import Destroyer
 
 _BACKUPS: Final = Item("backups", "", note="those that exist keep its data until they are deleted")

@@ -23,11 +23,11 @@ from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.base.task_identity import PROFILE_FILE
+from loggos.fleet.agent.surroundings import Outdated, Surroundings
 from loggos.fleet.agent.trusted_proxies import TrustedProxies, needs_list, trust_variables
-from loggos.fleet.commands import AGENT, CONDITIONS_LEVEL, Renew
 from loggos.fleet.managed.registry import BUILT_IN, managed_of
 from loggos.fleet.proxy.service import node_defaults
-from loggos.fleet.surroundings import Outdated, Surroundings
+from loggos.fleet.state.commands import AGENT, CONDITIONS_LEVEL, Renew
 from loggos.operations.runtime.security_reports import OutdatedTask
 from loggos.security.authority import fingerprint
 
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
     from loggos.fleet.runner.interface import Launch
     from loggos.fleet.secrets.credentials import TaskCredentials
-    from loggos.fleet.table_rows import Task
-    from loggos.fleet.workloads import WorkloadSpec
+    from loggos.fleet.specs.workloads import WorkloadSpec
+    from loggos.fleet.state.table_rows import Task
     from loggos.operations.runtime.access import NodeTls
 
 logger = logging.getLogger("loggos.fleet")

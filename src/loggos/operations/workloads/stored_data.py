@@ -12,18 +12,18 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from loggos.fleet.agent.launch import LaunchError
-from loggos.fleet.applications import prefix_of
-from loggos.fleet.buckets import CREATOR, bucket_problem, is_preview_bucket
+from loggos.fleet.machine.volume_copies import COPIES_FOLDER
 from loggos.fleet.managed.registry import DATABASES
 from loggos.fleet.postgres.names import ARCHIVE_PREFIX, archive_bucket
 from loggos.fleet.removal.views import Item
-from loggos.fleet.volumes.copies import COPIES_FOLDER
+from loggos.fleet.rules.buckets import CREATOR, bucket_problem, is_preview_bucket
+from loggos.fleet.state.applications import prefix_of
 
 if TYPE_CHECKING:
     from kazoo.client import KazooClient
 
     from loggos.client.files.webhdfs import WebHdfs
-    from loggos.operations.workloads.code_store import StoredArchives
+    from loggos.operations.artifacts.code_store import StoredArchives
 
 
 def provide_bucket(store: StoredArchives, bucket: str, application: str, *, must_own: bool = False) -> None:

@@ -17,23 +17,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from loggos.base.errors import LoggosError
+from loggos.fleet.agent.calls import FleetRight, Routes, commit, require
 from loggos.fleet.agent.launch import LaunchError, account_of
 from loggos.fleet.agent.messages import AgentUnreachableError
-from loggos.fleet.api.calls import FleetRight, Routes, commit, require
-from loggos.fleet.commands import DeleteVolumes
+from loggos.fleet.machine.volume_copies import COPY_S, backup_settings, copy_path, spec_of_volume
 from loggos.fleet.runner.client import RunnerClient
 from loggos.fleet.runner.helpers import FIRST_HELPER
 from loggos.fleet.runner.interface import Launch, VolumeMount
 from loggos.fleet.runner.volumes import PARTIAL
-from loggos.fleet.table_rows import Task, Volume, VolumeState
+from loggos.fleet.state.commands import DeleteVolumes
+from loggos.fleet.state.table_rows import Task, Volume, VolumeState
 from loggos.fleet.volumes.archive import CHANGED
-from loggos.fleet.volumes.copies import COPY_S, backup_settings, copy_path, spec_of_volume
 from loggos.node.api import ApiError, Arguments, Call, Route
 
 if TYPE_CHECKING:
     from loggos.fleet.agent.agent import Agent
-    from loggos.fleet.workloads import VolumeSpec, WorkloadSpec
-    from loggos.operations.workloads.code_store import CodeStore
+    from loggos.fleet.specs.workloads import VolumeSpec, WorkloadSpec
+    from loggos.operations.artifacts.code_store import CodeStore
 
 COPY: Final = "copy-volume"
 POLL_S: Final = 2.0  # for which an agent waits for a copy before it answers

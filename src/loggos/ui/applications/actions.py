@@ -8,8 +8,8 @@ from typing import Annotated, Any, ClassVar
 import msgspec
 
 from loggos.base.errors import InputError
-from loggos.fleet.applications import prefix_of
 from loggos.fleet.removal.views import Inventory
+from loggos.fleet.state.applications import prefix_of
 from loggos.ui.actions import Action, Done, Input
 from loggos.ui.failures import EXPECTED_ERRORS, describe
 from loggos.ui.fleet.actions import restart

@@ -20,9 +20,9 @@ from loggos.fleet.api.views import (
     ReleaseChanges,
     ReleaseView,
 )
-from loggos.fleet.applications import prefix_of
 from loggos.fleet.objectives.standing import Standing
-from loggos.fleet.workloads import RELEASE, scoped
+from loggos.fleet.specs.workloads import RELEASE, scoped
+from loggos.fleet.state.applications import prefix_of
 from loggos.operations.certificates.views import CertificateList
 from loggos.operations.workloads.logs import read_logs
 from loggos.protocols.routes import split_route

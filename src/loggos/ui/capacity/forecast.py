@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from loggos.fleet.history.forecasts import DAY_S, Resource
+from loggos.fleet.api.forecasts import DAY_S, Resource
 from loggos.operations.capacity.plan import ClusterPlan, Deadline, ResourcePlan, make_plan
 from loggos.operations.capacity.report import forecast_sections, forecast_sentences
 from loggos.operations.capacity.usage import Usage

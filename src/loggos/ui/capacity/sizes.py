@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from loggos.fleet.history.forecasts import PlanInputs
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.api.forecasts import PlanInputs
+from loggos.fleet.specs.workloads import WorkloadSpec
 from loggos.operations.capacity.sizing import METHOD, Sizing
 from loggos.operations.capacity.usage import read_sizing
 from loggos.ui.clients import Clients

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from loggos.base.errors import InputError
-from loggos.fleet.history.forecasts import PlanInputs
+from loggos.fleet.api.forecasts import PlanInputs
 from loggos.fleet.impact.engine import each_loss, what_if
 from loggos.fleet.impact.inputs import ClusterState, Holdings, Scenario
 from loggos.fleet.impact.results import Impact

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from loggos.fleet.api.settings import minor_settings_of, settings_of
 from loggos.fleet.api.views import ApplicationDetails, Details, RevisionDetails, Status, TaskView
-from loggos.fleet.applications import prefix_of
+from loggos.fleet.state.applications import prefix_of
 from loggos.security.grants import ResourceType
 from loggos.ui.admin.caller import may_view
 from loggos.ui.area import View

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from loggos.base.ids import Index, Stamps
-from loggos.fleet.commands import EndMeasurement
-from loggos.fleet.state_machine import FleetStateMachine
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.commands import EndMeasurement
 from tests.fleet.simulation.measure.node import MeasuringAgent, MeasuringFleet
 from tests.fleet.simulation.node import SimFleet
 

@@ -18,12 +18,12 @@ from msgspec.structs import replace
 
 from loggos.base.errors import LoggosError
 from loggos.base.state_machine import CommandRejectedError
-from loggos.fleet.commands import Scale, Stop
 from loggos.fleet.measure.api import CLIENT_SILENCE_S, Measure, OfMeasurement, Progress
 from loggos.fleet.measure.live import LEASE_MS
-from loggos.fleet.measure.results import Measurement
 from loggos.fleet.runner.interface import SESSION_SILENCE_MS
-from loggos.fleet.workloads import Objective
+from loggos.fleet.specs.workloads import Objective
+from loggos.fleet.state.commands import Scale, Stop
+from loggos.fleet.state.measurements import Measurement
 from loggos.node.api import ApiError
 from loggos.protocols.service_watch import Traffic
 from loggos.sim.checkers.history import Violation

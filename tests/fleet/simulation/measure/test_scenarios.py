@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from loggos.fleet.measure.api import Progress
-from loggos.fleet.workloads import WorkloadSpec
+from loggos.fleet.specs.workloads import WorkloadSpec
 from tests.fleet.simulation.measure.node import SHARED
 from tests.fleet.simulation.measure.run import SPEC, MeasureRun
 from tests.fleet.simulation.user import API

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from loggos.base.ids import Index, Stamps
 from loggos.base.state_machine import Command
-from loggos.fleet.applications import AdvanceRelease, AppRelease, ReleaseState, is_release_command
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.controller.step import Step
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import RolloutState, Task, TaskState
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import AdvanceRelease, AppRelease, ReleaseState, is_release_command
+from loggos.fleet.state.table_rows import RolloutState, Task, TaskState
 from tests.fleet.simulation.node import SimFleet
 
 

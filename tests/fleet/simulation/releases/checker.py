@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
-from loggos.fleet.applications import AppRelease, ReleaseState
-from loggos.fleet.release_rules import specs_of
+from loggos.fleet.rules.releases import specs_of
 from loggos.fleet.runner.interface import LastExit
-from loggos.fleet.workloads import Kind, WorkloadSpec
+from loggos.fleet.specs.workloads import Kind, WorkloadSpec
+from loggos.fleet.state.applications import AppRelease, ReleaseState
 from loggos.sim.checkers.history import Violation
 from tests.fleet.simulation.checker import Checker
 from tests.fleet.simulation.ledger import Ledger

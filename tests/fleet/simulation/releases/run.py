@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
-from loggos.fleet.applications import ReleaseState
+from loggos.fleet.state.applications import ReleaseState
 from loggos.sim.checkers.history import Violation
 from tests.fleet.simulation.faults import FAULTS
 from tests.fleet.simulation.releases.checker import ReleaseChecker, Replicas, replicas_of

@@ -6,7 +6,7 @@ from abc import abstractmethod
 
 import pytest
 
-from loggos.fleet.table_rows import Task
+from loggos.fleet.state.table_rows import Task
 from tests.fleet.simulation.faults import isolate, lose_host
 from tests.fleet.simulation.releases.checker import replicas_of
 from tests.fleet.simulation.releases.run import ReleaseRun

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from loggos.fleet.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
-from loggos.fleet.commands import Restart, Stop
-from loggos.fleet.release_rules import revert_target
-from loggos.fleet.workloads import Kind, Resources, WorkloadSpec, scoped
+from loggos.fleet.rules.releases import revert_target
+from loggos.fleet.specs.workloads import Kind, Resources, WorkloadSpec, scoped
+from loggos.fleet.state.applications import ChangeSecrets, Deploy, RevertApplication, StopApplication
+from loggos.fleet.state.commands import Restart, Stop
 from loggos.sim.environment.trace import RandomStream
 from tests.fleet.simulation import runner
 from tests.fleet.simulation.node import SimMachine

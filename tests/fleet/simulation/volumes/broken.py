@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from loggos.base.ids import Index, Stamps
-from loggos.fleet.controller.commands import Prune
 from loggos.fleet.controller.numbered import next_to_update
 from loggos.fleet.controller.plan import FleetPlanner
 from loggos.fleet.controller.replicas import Replicas
 from loggos.fleet.controller.step import Step
-from loggos.fleet.state_machine import FleetStateMachine
-from loggos.fleet.table_rows import Task, Volume
+from loggos.fleet.machine.state_machine import FleetStateMachine
+from loggos.fleet.state.controller_commands import Prune
+from loggos.fleet.state.table_rows import Task, Volume
 from loggos.fleet.volumes.node_volumes import NodeVolumes
 from tests.fleet.simulation.node import SimAgent, SimFleet
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 
 from loggos.fleet.controller.replicas import REPLACED
-from loggos.fleet.table_rows import Cause, Task
+from loggos.fleet.state.table_rows import Cause, Task
 from loggos.sim.checkers.history import Violation
 from tests.fleet.simulation.checker import Checker
 from tests.fleet.simulation.ledger import Ledger

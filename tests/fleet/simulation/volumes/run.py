@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from loggos.fleet.commands import Stop
+from loggos.fleet.state.commands import Stop
 from tests.fleet.simulation import faults
 from tests.fleet.simulation.node import SimMachine
 from tests.fleet.simulation.run import ENDING, STARTING, Aim, Run

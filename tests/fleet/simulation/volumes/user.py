@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from loggos.fleet.commands import DeleteVolumes, Restart, Revert, Scale, Stop
-from loggos.fleet.workloads import Resources, VolumeSpec
+from loggos.fleet.specs.workloads import Resources, VolumeSpec
+from loggos.fleet.state.commands import DeleteVolumes, Restart, Revert, Scale, Stop
 from loggos.sim.environment.trace import RandomStream
 from tests.fleet.simulation.node import SimMachine
 from tests.fleet.simulation.runner import CRASH, MISSING, STAY_UNREADY

@@ -1,0 +1,95 @@
+"""The handlers that decide which task makes an artifact, and which file all others start from."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.code.request import BUILD, ENVIRONMENT
+from loggos.fleet.specs.bounds import clipped
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.state.artifacts import (
+    Artifact,
+    ClaimArtifact,
+    PublishArtifact,
+    artifacts_of,
+    binding_of,
+    failure_holds,
+    is_being_made,
+    kept_bindings,
+    key_of,
+    pin_of,
+)
+from loggos.fleet.state.table_rows import Task, TaskState
+from loggos.fleet.state.tables import FleetTables
+
+ROWS_MAX: Final = 64  # to which one revision is bound: two for each platform
+VARIABLES_MAX: Final = 1_000  # whose names a row has
+_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+
+
+def trim_artifacts(tables: FleetTables) -> None:
+    """Drop the bindings of revisions that are gone, and the rows that have no other."""
+    for row in list(tables.artifacts):
+        if not (kept := kept_bindings(tables, row)):
+            tables.artifacts.drop(row.key)
+        elif kept != row.bindings:
+            tables.artifacts.put(replace(row, bindings=kept))
+
+
+class ArtifactHandlers(FleetTables):
+    """The values of these commands come from a task's own processes, so each is checked."""
+
+    def _claim_artifact(self, command: ClaimArtifact, index: Index, stamps: Stamps) -> int:
+        task = self._require_preparing(command, stamps)
+        revision = self.revisions[task.workload, task.revision]
+        spec = revision.spec
+        slot = (command.kind, command.platform)
+        key = key_of(spec, command.kind, command.inputs, command.platform)
+        bound = artifacts_of(self, [revision])
+        is_second_build = command.kind == BUILD and any((row.kind, row.platform) == slot and row.key != key for row in bound)
+        if is_second_build or len(bound) > ROWS_MAX:
+            raise CommandRejectedError(f"revision {revision.number} of {spec.name} already has another {command.kind}")
+        trim_artifacts(self)
+        if pin := pin_of(spec, *slot):
+            row = Artifact(*key, variables=pin.variables, sha256=pin.sha256)
+        else:
+            row = Artifact(*key, variables=tuple(map(clipped, command.variables[:VARIABLES_MAX])))
+        row = self.artifacts.get(key) or row
+        row = replace(row, bindings=tuple(sorted({*row.bindings, binding_of(revision)})))
+        if command.kind == ENVIRONMENT and row.sha256 == command.lost and pin is None:
+            row = replace(row, sha256="")
+        if not (row.sha256 or is_being_made(self, row) or failure_holds(self, row, task, stamps.wall_ms)):
+            row = replace(row, task=task.id, workload=task.workload, failure="", index=int(index), wall_ms=stamps.wall_ms)
+        self.artifacts.put(row)
+        return 0
+
+    def _publish_artifact(self, command: PublishArtifact, index: Index, stamps: Stamps) -> int:
+        task = self._require_preparing(command, stamps)
+        row = self.artifacts.get(key_of(self.spec_of(task), command.kind, command.inputs, command.platform))
+        is_bound = row is not None and binding_of(self.revisions[task.workload, task.revision]) in row.bindings
+        if row is None or not is_bound or not (command.failure or _DIGEST.fullmatch(command.sha256)):
+            raise CommandRejectedError(f"task {task.id} has claimed no such {command.kind}, or names no file")
+        if row.sha256:
+            return 0
+        if not command.failure:
+            self.artifacts.put(replace(row, task=task.id, workload=task.workload, sha256=command.sha256, failure=""))
+        elif row.task == task.id:
+            self.artifacts.put(replace(row, failure=clipped(command.failure), index=int(index), wall_ms=stamps.wall_ms))
+        return 0
+
+    def _require_preparing(self, command: ClaimArtifact | PublishArtifact, stamps: Stamps) -> Task:
+        if stamps.level < RELEASES_LEVEL:
+            raise CommandRejectedError(f"this needs feature level {RELEASES_LEVEL}: upgrade all nodes")
+        self._require_agent(command.node, command.epoch)
+        task = self._require_task(command.task)
+        if (task.node, task.epoch, task.state) != (command.node, command.epoch, TaskState.PLACED):
+            raise CommandRejectedError(f"task {task.id} is not being prepared on node {command.node}")
+        is_known = command.kind in (BUILD, ENVIRONMENT) and clipped(command.platform) == command.platform
+        if not is_known or not _DIGEST.fullmatch(command.inputs):
+            raise CommandRejectedError(f"task {task.id} names no valid artifact")
+        return task

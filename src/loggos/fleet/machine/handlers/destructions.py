@@ -1,0 +1,108 @@
+"""The handlers that begin and end the destruction of an application. state/removal_commands.py describes its steps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.machine.handlers.applications import ApplicationHandlers
+from loggos.fleet.postgres.names import SEED_PREFIX
+from loggos.fleet.rules.validation import is_name
+from loggos.fleet.specs.bounds import APPLICATIONS_MAX, clipped
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import StopApplication, prefix_of, scope_of
+from loggos.fleet.state.commands import Apply
+from loggos.fleet.state.removal_commands import (
+    SHARED,
+    DestroyApplication,
+    Destruction,
+    ReportDestruction,
+    hosts_of,
+    seeded_databases,
+)
+
+DESTRUCTIONS_MAX: Final = 10 * APPLICATIONS_MAX  # their rows pile up while a node is down
+
+
+class DestructionHandlers(ApplicationHandlers):
+    """Nothing is stored under an application's name while the agents delete by that name."""
+
+    def is_being_destroyed(self, application: str) -> bool:
+        """Return whether a destruction has more left to do than the part of nodes that were down."""
+        row = self.destructions.get(application)
+        return row is not None and SHARED in row.pending
+
+    def _destroy_application(self, command: DestroyApplication, index: Index, stamps: Stamps) -> int:
+        name = command.name
+        if stamps.level < RELEASES_LEVEL:
+            raise CommandRejectedError(f"this needs feature level {RELEASES_LEVEL}: upgrade all nodes")
+        if self.is_being_destroyed(name):
+            return 0
+        self.check_destruction(command)
+        hosts = hosts_of(each.spec for each in self.revisions if each.spec.application == name)
+        if name in self.applications:
+            self._stop_application(StopApplication(name, True, command.user), index, stamps)
+        pending = (SHARED, *sorted(self.nodes.keys()))
+        row = Destruction(name, int(index), pending, tuple(sorted(hosts)), clipped(command.user), began_ms=stamps.cluster_ms)
+        self.destructions.put(row)
+        return 0
+
+    def check_destruction(self, command: DestroyApplication) -> None:
+        """Raise CommandRejectedError unless an application can be destroyed. This changes nothing."""
+        name = command.name
+        if not is_name(name) or "." in name:
+            raise CommandRejectedError(f"{clipped(name)!r} is not the name of an application: `loggos fleet apps` lists them")
+        if command.term is not None:
+            self._require_application(name, command.term)
+        for other in self.workloads_by_scope.of(name):
+            if not self.spec_of(self.workloads[other]).application:
+                raise CommandRejectedError(f"{other} belongs to no application: remove it with `loggos fleet stop --remove`")
+        self._require_unreceived(self.secrets_of(name))
+        if name not in self.destructions and len(self.destructions) >= DESTRUCTIONS_MAX:
+            raise CommandRejectedError(f"{DESTRUCTIONS_MAX} removals are waiting for nodes that are down: start or remove those")
+
+    def _report_destruction(self, command: ReportDestruction, index: Index, stamps: Stamps) -> int:
+        row = self.destructions.get(command.name)
+        if row is None or row.term != command.term or command.node not in row.pending:
+            raise CommandRejectedError(f"this step of the removal of {clipped(command.name)} is not due")
+        if command.failure:
+            self.destructions.put(replace(row, failure=clipped(command.failure)))
+            return 0
+        if command.node == SHARED:
+            self._drop_remains(row.name)
+        if pending := tuple(each for each in row.pending if each != command.node):
+            self.destructions.put(replace(row, pending=pending, failure=""))
+        else:
+            self.destructions.drop(row.name)
+        return 0
+
+    def _drop_remains(self, name: str) -> None:
+        if name in self.applications or self.workloads_by_scope.count(name) or self.has_volumes(prefix_of(name)):
+            raise CommandRejectedError(f"{name} still has workloads or volumes")
+        for database in seeded_databases(self, name):
+            for key in self.secrets_by_name.of(SEED_PREFIX + database):
+                self.secrets.drop(key)
+        for key in self.secrets_by_scope.of(name):
+            self.secrets.drop(key)
+        for table in self.rotations, self.owners:
+            for owned in sorted(each for each in table.keys() if scope_of(each) == name):  # noqa: SIM118  # a table yields rows
+                table.drop(owned)
+
+    def checked_specs(self, command: Apply, released: str = "") -> list[WorkloadSpec]:
+        """Return the specifications as they would be stored, unless they name what is being destroyed."""
+        self._refuse_destroyed(name for spec in command.specs for name in (spec.name, *(each.name for each in spec.secrets)))
+        return super().checked_specs(command, released)
+
+    def _check_values(self, values: Mapping[str, bytes], stamps: Stamps) -> None:
+        self._refuse_destroyed(values)
+        super()._check_values(values, stamps)
+
+    def _refuse_destroyed(self, names: Iterable[str]) -> None:
+        for scope in map(scope_of, names):
+            if self.is_being_destroyed(scope):
+                raise CommandRejectedError(f"{scope} is being destroyed: try again once `loggos fleet destroy {scope}` has ended")

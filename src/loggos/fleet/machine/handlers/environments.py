@@ -1,0 +1,87 @@
+"""Marks applications as environments and previews.
+
+A preview is destroyed without a user when it expires. So only the deployment that creates an application can make it a preview,
+only under a name without data, and only a deployment of the same branch can change it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.machine.handlers.destructions import DestructionHandlers
+from loggos.fleet.rules.buckets import is_preview_bucket
+from loggos.fleet.rules.releases import with_current_secrets
+from loggos.fleet.specs.bounds import AMOUNT_MAX, PROJECT_BYTES_MAX
+from loggos.fleet.specs.levels import RELEASES_LEVEL
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.fleet.state.applications import Deploy, Environment, preview_prefix, scope_of
+from loggos.fleet.state.removal_commands import has_data
+
+
+class EnvironmentHandlers(DestructionHandlers):
+    """A preview gets its secrets in the command that deploys it, so that none is left behind if that is rejected."""
+
+    def _deploy(self, command: Deploy, index: Index, stamps: Stamps) -> int:
+        environment = command.environment
+        if environment is not None and stamps.level < RELEASES_LEVEL:
+            raise CommandRejectedError(f"an environment needs feature level {RELEASES_LEVEL}: upgrade all nodes")
+        name = self.released_application(command.specs)
+        copies = {secret: sealed for secret, sealed in command.copies if sealed}
+        if command.copies and environment is not None:
+            self.checked_deployment(command)
+            self._check_values(copies, stamps)
+            self._store_values(copies, environment.copier, index, stamps, is_temporary=False)
+            for secret in sorted(dict(command.copies).keys() - copies.keys()):
+                self._select_secret(secret, 0)
+        number = super()._deploy(replace(command, copies=()), index, stamps)
+        self._trim_secrets([secret for secret, _ in command.copies])
+        if environment is not None and environment.branch:
+            left_ms = environment.lifetime_ms
+            environment = replace(environment, expires_ms=stamps.cluster_ms + left_ms, expires_wall_ms=stamps.wall_ms + left_ms)
+        if name and self.applications[name].environment != environment:
+            # This raises the term, so an expiry that was decided before is rejected.
+            self.applications.put(replace(self.applications[name], term=int(index), environment=environment))
+        return number
+
+    def checked_deployment(self, command: Deploy) -> list[WorkloadSpec]:
+        """Return the specifications as they would be stored, or raise CommandRejectedError. This changes nothing."""
+        name = self.released_application(command.specs)
+        copies = dict(command.copies)
+        environment = command.environment
+        if len(msgspec.msgpack.encode(environment)) > PROJECT_BYTES_MAX:
+            raise CommandRejectedError(f"the description of an environment may have at most {PROJECT_BYTES_MAX} bytes")
+        is_preview = environment is not None and bool(environment.branch)
+        if any(not (is_preview and name) or scope_of(secret) != name for secret in copies):
+            raise CommandRejectedError("only a preview gets copies of secrets")
+        if any(copies.get(each.name) == b"" for spec in command.specs for each in spec.secrets):
+            raise CommandRejectedError(f"{name} lists a secret that its environment lacks")
+        if name:
+            self._check_preview(name, environment if is_preview else None, command)
+        specs = [replace(one, secrets=tuple(each for each in one.secrets if not copies.get(each.name))) for one in command.specs]
+        stored = super().checked_deployment(replace(command, specs=tuple(specs)))
+        if not copies:
+            return stored
+        latest = {secret: max((key[1] for key in self.secrets_by_name.of(secret)), default=0) for secret in copies}
+        versions = self.secrets_of(name) | {secret: version + 1 for secret, version in latest.items()}
+        versions = {secret: version for secret, version in versions.items() if copies.get(secret, True)}
+        pairs = zip(stored, command.specs, strict=True)
+        return [with_current_secrets(replace(spec, secrets=given.secrets), versions) for spec, given in pairs]
+
+    def _check_preview(self, name: str, preview: Environment | None, command: Deploy) -> None:
+        application = self.applications.get(name)
+        known = application.environment if application is not None else None
+        if known is not None and known.branch:
+            if preview is None or (preview.base, preview.branch) != (known.base, known.branch):
+                what = f"{name} is the preview of the branch {known.branch} of {known.base}, and expires"
+                raise CommandRejectedError(f"{what}: choose another name, or run `loggos fleet destroy {name}`")
+        elif preview is not None and (application is not None or has_data(self, name)):
+            what = f"{name} is an application that is no preview" if application else f"there is data of an earlier {name}"
+            raise CommandRejectedError(f"{what}, and a preview expires: rename the branch, or run `loggos fleet destroy {name}`")
+        if preview is None:
+            return
+        is_own = all(is_preview_bucket(name, spec.bucket) for spec in command.specs if spec.bucket)
+        if not (is_own and name.startswith(preview_prefix(preview.base)) and 0 < preview.lifetime_ms <= AMOUNT_MAX):
+            raise CommandRejectedError(f"{name} lacks the name, the buckets or the lifetime of a preview")

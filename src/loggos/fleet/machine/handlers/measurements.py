@@ -1,0 +1,84 @@
+"""The handlers of measurements. A service has at most one at a time, and no spare replica outlives its measurement's row."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from loggos.base.ids import Index, Stamps
+from loggos.base.state_machine import CommandRejectedError
+from loggos.fleet.machine.handlers.workloads import WorkloadHandlers
+from loggos.fleet.specs.levels import CAPACITY_LEVEL
+from loggos.fleet.state.commands import AddSpare, Apply, BeginMeasurement, EndMeasurement
+from loggos.fleet.state.headroom import rate
+from loggos.fleet.state.measurements import Measuring
+from loggos.fleet.state.table_rows import RolloutState
+from loggos.fleet.state.tables import FleetTables
+
+
+def why_changed(tables: FleetTables, service: str, revision: int) -> str:
+    """Return why a service's replicas are not, or will not stay, those of `revision`, or ""."""
+    workload = tables.workloads.get(service)
+    if workload is None or workload.is_stopped:
+        return f"{service} is stopped"
+    is_rolling = workload.rollout in (RolloutState.ROLLING, RolloutState.REVERTING)
+    return f"a rollout of {service} has begun" if is_rolling or workload.revision != revision else ""
+
+
+class MeasurementHandlers(WorkloadHandlers):
+    """The measuring agent does the work (measure/api.py). These handlers only keep its results and its leftovers in order."""
+
+    def _begin_measurement(self, command: BeginMeasurement, index: Index, stamps: Stamps) -> int:
+        row = command.measuring
+        if stamps.level < CAPACITY_LEVEL:
+            raise CommandRejectedError(f"this needs feature level {CAPACITY_LEVEL}: upgrade all nodes")
+        self._require_agent(row.node, row.epoch)
+        if (other := self.measuring.get(row.service)) is not None:
+            raise CommandRejectedError(
+                f"{row.service} is already being measured, by node {other.node}: wait until that has ended"
+            )
+        self._require_unchanged(row)
+        self.measuring.put(replace(row, spares=()))
+        return 0
+
+    def _add_spare(self, command: AddSpare, index: Index, stamps: Stamps) -> int:
+        row = self._require_measuring(command.service, command.id)
+        self._require_unchanged(row)
+        if command.spec.name in self.workloads or not command.spec.is_temporary:
+            raise CommandRejectedError("a spare replica must be a temporary task with a name of its own")
+        # It borrows the rights that the service's own replicas borrow, and not those of the user who measures.
+        self._apply(Apply((command.spec,), user=self.revisions[row.service, row.revision].user), index, stamps)
+        self.measuring.put(replace(row, spares=(*row.spares, command.spec.name)))
+        return 0
+
+    def _end_measurement(self, command: EndMeasurement, index: Index, stamps: Stamps) -> int:
+        row = self._require_measuring(command.service, command.id)
+        self._drop_measuring(row, index, stamps)
+        if command.result is None or why_changed(self, row.service, row.revision):
+            return 0
+        result = replace(command.result, service=row.service, revision=row.revision, wall_ms=stamps.wall_ms)
+        self.measurements.put(result)
+        taken = f"{'at least ' * result.is_lower_bound}{rate(result.requests_per_s)}"
+        self._record(row.service, stamps, f"measured {taken} for a replica of revision {row.revision}", row.user)
+        return 1
+
+    def _end_unattended_measurements(self, index: Index, stamps: Stamps) -> bool:
+        """End the measurements whose agents are gone, and return whether there were any."""
+        unattended = [row for row in self.measuring if not self.is_live(row.node, row.epoch)]
+        for row in unattended:
+            self._drop_measuring(row, index, stamps)
+        return bool(unattended)
+
+    def _drop_measuring(self, row: Measuring, index: Index, stamps: Stamps) -> None:
+        self.measuring.drop(row.service)
+        for spare in filter(None, map(self.workloads.get, row.spares)):
+            self._stop_workload(spare, True, index, stamps)
+
+    def _require_measuring(self, service: str, number: str) -> Measuring:
+        row = self.measuring.get(service)
+        if row is None or row.id != number:
+            raise CommandRejectedError("the measurement has ended")
+        return row
+
+    def _require_unchanged(self, row: Measuring) -> None:
+        if reason := why_changed(self, row.service, row.revision):
+            raise CommandRejectedError(f"{reason}: measure it once `loggos fleet show {row.service}` shows it as ready")

@@ -1,0 +1,123 @@
+"""A workload's bucket: the rules for its name, URL and public prefixes, and its listing for the proxies.
+
+The reasons are in docs/decisions/s3.md.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from loggos.fleet.postgres.names import ARCHIVE_PREFIX
+from loggos.fleet.rules.route_owners import bucket_claims
+from loggos.fleet.specs.bounds import NAME_CHARS_MAX
+from loggos.fleet.specs.workloads import BUCKET_NAME, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command
+from loggos.node.registrations.state_machine import RegistrationState
+from loggos.protocols.service_watch import Replica, ServiceListing
+
+if TYPE_CHECKING:
+    from loggos.fleet.state.tables import FleetTables
+    from loggos.node.registrations.state_machine import MembersStateMachine
+
+CREATOR: Final = "trusted.loggos.application"  # the attribute of a bucket that names the application for which it was created
+PUBLIC_PREFIXES_MAX: Final = 32  # of one workload; each unsigned request is compared with them
+PUBLIC_PREFIX_BYTES_MAX: Final = 255
+_PROTOCOL: Final = "webhdfs"  # under which a node publishes the port that also serves S3
+_RESERVED: Final = ("fleet", "tables", "user", "webhdfs")
+_URL: Final = re.compile(r"https?://[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63})*(?::([1-9][0-9]{0,4}))?")
+
+
+def bucket_problem(name: str) -> str:
+    """Return why a workload cannot have this bucket, or ""."""
+    if name in _RESERVED or name.startswith(ARCHIVE_PREFIX):
+        return f"Loggos itself uses /{name}: choose another bucket"
+    if not BUCKET_NAME.fullmatch(name):
+        return "a bucket's name has 3 to 63 lower-case letters, digits, '-' and '.': write it like \"shop-uploads\""
+    return ""
+
+
+def preview_bucket_prefix(application: str) -> str:
+    """Return the start of the names of a preview's buckets. Those have no '_', so a digest tells `my_shop` from `my-shop`."""
+    digest = f"-{hashlib.sha256(application.encode()).hexdigest()[:6]}" if "_" in application else ""
+    return f"{application.replace('_', '-')}{digest}."
+
+
+def preview_bucket(application: str, bucket: str) -> str:
+    """Return a name that only this preview has, because its buckets are deleted with it."""
+    prefix = preview_bucket_prefix(application)
+    return prefix + (bucket if len(prefix + bucket) <= NAME_CHARS_MAX else hashlib.sha256(bucket.encode()).hexdigest()[:8])
+
+
+def is_preview_bucket(application: str, bucket: str) -> bool:
+    """Return whether a bucket has the name that a preview's own gets. No grant on files can name those in advance."""
+    return "-preview-" in application and bucket.startswith(preview_bucket_prefix(application))
+
+
+def bucket_url_problem(url: str) -> str:
+    """Return why the proxy cannot serve a bucket at this URL, or ""."""
+    found = _URL.fullmatch(url)
+    if found is None or int(found[1] or 0) >= 1 << 16:
+        return 'a bucket\'s URL has only a scheme, a host and perhaps a port: write it like "https://files.example.org"'
+    return ""
+
+
+def public_problem(prefixes: Sequence[str]) -> str:
+    """Return why a workload cannot make these key prefixes public, or ""."""
+    if len(prefixes) > PUBLIC_PREFIXES_MAX or any(len(each.encode()) > PUBLIC_PREFIX_BYTES_MAX for each in prefixes):
+        return f"at most {PUBLIC_PREFIXES_MAX} prefixes of {PUBLIC_PREFIX_BYTES_MAX} bytes can be public: name a common one"
+    if any(re.search(r"\*|(^|/)\.{0,2}/", each) or not each.isprintable() for each in prefixes):
+        return 'a public prefix is the literal start of keys, without "*" or a leading "/": write it like "media/"'
+    return ""
+
+
+def public_patterns(spec: WorkloadSpec) -> list[str]:
+    """Return what a workload makes public, in the form "BUCKET/PREFIX*"."""
+    return [f"{spec.bucket}/{prefix}*" for prefix in spec.bucket_public]
+
+
+def publishers(tables: FleetTables) -> list[WorkloadSpec]:
+    """Return the specifications whose `bucket_public` is in force: the current ones, and those of pending releases.
+
+    A release command counts only while it is pending, because it keeps its revision when its release fails or is reverted.
+    """
+    current = (tables.spec_of(row) for row in tables.workloads if not row.is_removed)
+    specs = [spec for spec in current if not is_release_command(spec)]
+    for application in tables.applications:
+        if not application.is_removed and (release := tables.releases.get((application.name, application.pending))):
+            specs += [tables.revisions[member].spec for member in release.members if member in tables.revisions]
+    return [spec for spec in specs if spec.bucket_public]
+
+
+def public_changes(tables: FleetTables, specs: Sequence[WorkloadSpec], removed: Sequence[str]) -> Iterator[str]:
+    """Yield a sentence for what applying `specs` makes public, and one for what it stops publishing."""
+    present = publishers(tables)
+    replaced = {*removed, *(spec.name for spec in specs)}
+    kept = [spec for spec in present if spec.name not in replaced]
+    before, after = ({each for spec in group for each in public_patterns(spec)} for group in (present, (*kept, *specs)))
+    if added := sorted(after - before):
+        yield f"this makes {', '.join(added)} public: anyone can read these objects without a signature"
+    if dropped := sorted(each for each in before if not each.startswith(tuple(other[:-1] for other in after))):
+        yield f"this removes {', '.join(dropped)} from bucket_public: `loggos grants --public` lists what stays public"
+
+
+def s3_servers(members: MembersStateMachine) -> dict[int, Replica]:
+    """Return the S3 listeners by node. One that is stopping or lost is silent, and so a last resort."""
+    return {
+        each.node: Replica(address.at, is_silent=each.state is not RegistrationState.LIVE)
+        for each in members.registrations
+        for address in each.addresses
+        if address.protocol == _PROTOCOL
+    }
+
+
+def bucket_listings(tables: FleetTables, members: MembersStateMachine) -> Iterator[ServiceListing]:
+    """Yield a service for each bucket that has a URL. No workload's name contains a colon."""
+    hosts: dict[str, set[str]] = {}
+    for spec in bucket_claims(tables):
+        hosts.setdefault(spec.bucket, set()).add(spec.bucket_host)
+    for bucket, names in hosts.items():
+        servers = tuple(s3_servers(members).values())
+        yield ServiceListing(f"s3:{bucket}", servers, streams_uploads=True, bucket=bucket, bucket_hosts=tuple(sorted(names)))

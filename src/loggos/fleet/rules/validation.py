@@ -1,0 +1,203 @@
+"""The checks of specifications that need no tables. The state machine makes them, whatever the proposer has checked."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from loggos.fleet.rules.buckets import bucket_problem, bucket_url_problem, public_problem
+from loggos.fleet.rules.constraints import constraint_problem
+from loggos.fleet.specs.bounds import (
+    AMOUNT_MAX,
+    APPLICATION_SECRETS_MAX,
+    COMMAND_ROWS_MAX,
+    COUNT_MAX,
+    GPUS_MAX,
+    LEASE_MS_MIN,
+    LIST_ITEMS_MAX,
+    NAME_CHARS_MAX,
+    SPEC_BYTES_MAX,
+)
+from loggos.fleet.specs.goal import objective_problem
+from loggos.fleet.specs.route_options import option_problems
+from loggos.fleet.specs.uses import PORT_NAME, PORT_NAME_RULE, split_check
+from loggos.fleet.specs.workloads import DEFAULT_QUEUE, READY_TCP, Kind, LogRetention, QueueSpec, Signal, VolumeSpec, WorkloadSpec
+from loggos.fleet.state.applications import is_release_command, scope_of
+
+NAME_RULE: Final = f"use at most {NAME_CHARS_MAX} letters, digits, '-', '_' and '.', starting with a letter or digit"
+_NAME: Final = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_.-]{{0,{NAME_CHARS_MAX - 1}}}")
+_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+_ROUTE: Final = re.compile(r"[!-~]{1,253}")
+_VOLUME: Final = re.compile(r"[a-z][a-z0-9_-]{0,31}")
+_MOUNT: Final = re.compile(r"(/(?!\.\.?(/|$))[^/\0]+)+/?")
+_RESOURCES: Final = ("cpu_milli", "memory_mib", "gpu_milli")
+
+
+def is_name(text: str) -> bool:
+    """Return whether a workload, queue or secret may have this name. Such a name is also safe as a file's name."""
+    return _NAME.fullmatch(text) is not None
+
+
+def spec_problem(spec: WorkloadSpec) -> str:
+    """Return the first thing that is wrong with a specification, or ""."""
+    if not is_name(spec.name):
+        return f"{spec.name[:80]!r} is not a valid name: {NAME_RULE}"
+    if spec.application:
+        if problem := next(_application_problems(spec), ""):
+            return f"{spec.name}: {problem}"
+        spec = msgspec.structs.replace(spec, secrets=())  # the application's own bound applies to them
+    if len(msgspec.msgpack.encode(spec)) > SPEC_BYTES_MAX:
+        return f"{spec.name}: its specification is larger than {SPEC_BYTES_MAX} bytes: put large values into files or secrets"
+    of_kind = _service_problems(spec) if spec.kind is Kind.SERVICE else _batch_problems(spec)
+    problem = next(_text_problems(spec), "") or next(_number_problems(spec), "") or next(of_kind, "")
+    problem = problem or next((reason for _, reason in option_problems(spec)), "")
+    return problem and f"{spec.name}: {problem}"
+
+
+def _application_problems(spec: WorkloadSpec) -> Iterator[str]:
+    for name in (spec.name, spec.parent or spec.name, *(secret.name for secret in spec.secrets)):
+        if scope_of(name) != spec.application or name == f"{spec.application}.":
+            yield f"{name[:80]!r} is not within its application {spec.application[:80]!r}"
+    if len(spec.secrets) > APPLICATION_SECRETS_MAX or any(len(each.variable) > NAME_CHARS_MAX for each in spec.secrets):
+        yield f"it can have {APPLICATION_SECRETS_MAX} secrets, in variables whose names have at most {NAME_CHARS_MAX} characters"
+    if len({secret.name for secret in spec.secrets}) < len(spec.secrets):
+        yield "it lists a secret twice"
+    is_one_task = spec.kind is Kind.TASK and spec.count == 1 and not spec.is_gang
+    if is_release_command(spec) and (not is_one_task or spec.cron or spec.parent or spec.is_temporary):
+        yield "a release command is one task: remove count, gang, cron, parent and temporary"
+
+
+def _text_problems(spec: WorkloadSpec) -> Iterator[str]:
+    if not spec.command and spec.image is None:
+        yield "it has no command"
+    if any("\0" in word for word in spec.command):
+        yield "its command contains a NUL character"
+    for name, value in spec.environment:
+        if not name or "=" in name or "\0" in name + value:
+            yield f"the variable {name[:80]!r} has an invalid name, or contains a NUL character"
+    for what in "secrets", "roles", "routes", "redirected", "constraints", "tolerates", "ports", "uses":
+        if len(getattr(spec, what)) > LIST_ITEMS_MAX:
+            yield f"it has more than {LIST_ITEMS_MAX} entries in {what}"
+    if len({secret.name for secret in spec.secrets}) < len(spec.secrets):
+        yield "it lists a secret twice"
+    digests = [spec.code.archive, spec.code.lock or spec.code.archive] if spec.code else []
+    digests += [pin.sha256 for pin in spec.code.pinned] if spec.code else []
+    if not all(map(_DIGEST.fullmatch, digests + ([spec.image.sha256] if spec.image else []))):
+        yield "its code or image is not named by a SHA-256 digest"
+    yield from filter(None, map(constraint_problem, spec.constraints))
+    yield from _port_problems(spec)
+    if problem := public_problem(spec.bucket_public):
+        yield problem
+    if (spec.bucket or spec.bucket_url or spec.bucket_public) and (problem := bucket_problem(spec.bucket)):
+        yield problem
+    if spec.bucket_url and (problem := bucket_url_problem(spec.bucket_url)):
+        yield problem
+    if spec.parent == spec.name:
+        yield "it cannot be its own parent"
+
+
+def _port_problems(spec: WorkloadSpec) -> Iterator[str]:
+    if not all(map(PORT_NAME.fullmatch, spec.ports)) or len(set(spec.ports)) < len(spec.ports):
+        yield f"its ports need distinct names: {PORT_NAME_RULE}"
+    for key, check in ("ready", spec.ready), ("live", spec.live), ("primary", spec.primary):
+        port, target = split_check(check)
+        if check and (port not in ("", *spec.ports) or not (target == READY_TCP or target.startswith("/"))):
+            yield f"{key} must be a path that starts with '/', or {READY_TCP!r}"
+
+
+def _number_problems(spec: WorkloadSpec) -> Iterator[str]:
+    ranges = [
+        (spec.resources, ("cpu_milli", "memory_mib", "processes_max", "cpu_limit_milli", "disk_mib"), 0, AMOUNT_MAX),
+        (spec.resources, ("gpus",), 0, GPUS_MAX),
+        (spec.timing, ("start_ms", "drain_ms", "stop_ms", "replace_ms", "run_ms"), 0, AMOUNT_MAX),
+        (spec.timing, ("lease_ms",), LEASE_MS_MIN if spec.is_exclusive else 0, AMOUNT_MAX),
+        (spec, ("count", "retries", "surge"), 0, COUNT_MAX),
+        (spec.logs or LogRetention(), ("keep_ms", "size_mib"), 0, AMOUNT_MAX),
+        (spec, ("port", "image_port"), 0, 65_535),
+        (spec, ("body_bytes_max", "silence_ms"), 0, 1 << 40),
+        (spec, ("priority",), -AMOUNT_MAX, AMOUNT_MAX),
+    ]
+    for record, fields, least, most in ranges:
+        for field in fields:
+            if not least <= getattr(record, field) <= most:
+                yield f"{field} is {getattr(record, field)}, but must be between {least} and {most}"
+
+
+def _service_problems(spec: WorkloadSpec) -> Iterator[str]:
+    if spec.cron or spec.is_gang:
+        yield "only a task can have a schedule or be a gang"
+    if spec.is_exclusive and (spec.count > 1 or spec.is_on_every_node):
+        yield "a singleton cannot have more than one replica"
+    if spec.volumes and (spec.is_exclusive or spec.is_on_every_node or spec.autoscale):
+        yield "a service with volumes cannot be a singleton, run on every node or be scaled automatically"
+    yield from volume_problems(spec.volumes)
+    if not all(map(_ROUTE.fullmatch, spec.routes)):
+        yield "a route must be a host name"
+    if not spec.routes and (spec.objective or (spec.autoscale and spec.autoscale.signal is Signal.OBJECTIVE)):
+        yield "an objective, and autoscaling by it, need a route"
+    if spec.objective and (problem := objective_problem(spec.objective, spec.routes)):
+        yield problem[1]
+    if (autoscale := spec.autoscale) is not None:
+        if spec.is_exclusive or spec.is_on_every_node:
+            yield "a singleton or a service on every node cannot be scaled"
+        if not 0 <= autoscale.replicas_min <= autoscale.replicas_max <= COUNT_MAX or autoscale.target <= 0:
+            yield f"autoscaling needs a positive target, and a minimum and a maximum in order between 0 and {COUNT_MAX}"
+        if autoscale.down_after_ms < 0:
+            yield "the time before scaling down cannot be negative"
+        if autoscale.signal is Signal.LAG and not autoscale.group:
+            yield "autoscaling by lag needs a consumer group"
+
+
+def volume_problems(volumes: Sequence[VolumeSpec]) -> Iterator[str]:
+    """Yield what is wrong with the volumes of a service."""
+    for volume in volumes:
+        if not _VOLUME.fullmatch(volume.name):
+            yield f"{volume.name[:80]!r} is not a volume's name: use up to 32 of a-z, 0-9, - and _, starting with a letter"
+        if volume.path and not _MOUNT.fullmatch(volume.path):
+            yield f'the volume {volume.name} needs an absolute path without "..", such as "/data"'
+        if not 0 <= volume.size_mib <= AMOUNT_MAX or "\0" in "".join(volume.backup_command):
+            yield f"the volume {volume.name} has an impossible size, or a NUL character in its backup command"
+    places = [volume.variable for volume in volumes] + [volume.path.rstrip("/") for volume in volumes if volume.path]
+    if len(set(places)) < len(places) or len(volumes) > LIST_ITEMS_MAX:
+        yield f"it can have {LIST_ITEMS_MAX} volumes, whose names and paths must differ"
+
+
+def _batch_problems(spec: WorkloadSpec) -> Iterator[str]:
+    if spec.volumes:
+        yield "only a service can have volumes"
+    if spec.count < 1:
+        yield "a task needs a count of at least 1"
+    if spec.objective:
+        yield "only a service can have an objective"
+    if spec.routes or spec.autoscale or spec.is_on_every_node:
+        yield "only a service can have routes, be scaled or run on every node"
+    if spec.is_gang and spec.count > COMMAND_ROWS_MAX:
+        yield f"a gang can have at most {COMMAND_ROWS_MAX} tasks"
+    if spec.is_temporary and spec.cron:
+        yield "a temporary task cannot have a schedule"
+
+
+def queue_problem(queue: QueueSpec, queues: Mapping[str, QueueSpec]) -> str:
+    """Return the first thing that is wrong with a queue, or "". `queues` are all that would exist, by name."""
+    if not is_name(queue.name):
+        return f"{queue.name[:80]!r} is not a valid name for a queue: {NAME_RULE}"
+    if not 1 <= queue.weight <= AMOUNT_MAX:
+        return f"the queue {queue.name} needs a weight of at least 1"
+    for amounts in queue.guaranteed, queue.limit:
+        is_valid = all(name in _RESOURCES and 0 <= amount <= AMOUNT_MAX for name, amount in amounts)
+        if not is_valid or len(dict(amounts)) < len(amounts):
+            return f"the queue {queue.name} may name each of {', '.join(_RESOURCES)} once, with an amount that is not negative"
+    if any(amount > dict(queue.limit).get(name, amount) for name, amount in queue.guaranteed):
+        return f"the queue {queue.name} is guaranteed more than its limit"
+    ancestor = queue
+    for _ in queues:
+        if not ancestor.parent:
+            return ""
+        if ancestor.parent not in queues:
+            hint = " in the fleet file" if ancestor.parent == DEFAULT_QUEUE else ""
+            return f"the queue {ancestor.name} has the unknown parent {ancestor.parent[:80]!r}: define that queue{hint}"
+        ancestor = queues[ancestor.parent]
+    return f"the parents of the queue {queue.name} form a cycle"

@@ -1,0 +1,74 @@
+"""A service's objective, with the defaults filled in.
+
+A request is *good* if it ends without a 5xx status or a broken response, and the response begins within `latency`. The
+objective holds while the share of good requests is at least `availability`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from loggos.fleet.specs.workloads import Objective, WorkloadSpec
+from loggos.protocols.routes import Route, split_route
+
+DEFAULT_AVAILABILITY: Final = 0.99
+PLANNING_LATENCY_S: Final = 1.0  # without any bound, a queue that grows for ever would count as capacity
+AVAILABILITY_PPM_MIN: Final = 500_000
+LATENCY_MS_MAX: Final = 3_600_000
+_PROBE: Final = re.compile(r'/[!"$-~]{0,500}')
+
+
+class Goal(msgspec.Struct, frozen=True):
+    """The objective that applies to a service. `latency_s` is None if any time is good."""
+
+    availability: float = DEFAULT_AVAILABILITY
+    latency_s: float | None = None
+    is_default: bool = True
+
+    def __str__(self) -> str:
+        within = f" within {self.latency_text}" if self.latency_s else ""
+        return f"{100 * self.availability:g}% of requests served{within}{' (the default)' * self.is_default}"
+
+    @property
+    def latency_text(self) -> str:
+        """The latency with its unit."""
+        return f"{1000 * (self.latency_s or 0):,.0f} ms"
+
+    @property
+    def planning_latency_s(self) -> float:
+        """The latency within which measurements, plans and the autoscaler keep the requests."""
+        return self.latency_s or PLANNING_LATENCY_S
+
+
+def goal_of(spec: WorkloadSpec) -> Goal:
+    """Return the objective that applies to a routed service."""
+    own = spec.objective or Objective()
+    return Goal(own.availability_ppm / 1e6 or DEFAULT_AVAILABILITY, own.latency_ms / 1000 or None, spec.objective is None)
+
+
+def probed_route(probe: str, routes: Sequence[str]) -> Route | None:
+    """Return the HTTP route that serves the objective's probe, preferably one without a wildcard, or None."""
+    path = probe.partition("?")[0]
+    serving = [route for route in map(split_route, routes) if not route.port and f"{path}/".startswith(f"{route.path}/")]
+    return min(serving, key=lambda route: route.is_wildcard, default=None)
+
+
+def objective_problem(own: Objective, routes: Sequence[str]) -> tuple[str, str] | None:
+    """Return the key of the objective that is wrong and the reason, or None."""
+    if own.availability_ppm and not AVAILABILITY_PPM_MIN <= own.availability_ppm < 1_000_000:
+        return "availability", "the availability must be from 50% to 99.9999%"
+    if not 0 <= own.latency_ms <= LATENCY_MS_MAX:
+        return "latency", 'the latency must be at most an hour: check its unit, as in "300ms"'
+    if (own.latency_ms or own.probe) and all(split_route(route).port for route in routes):
+        key = "probe" if own.probe else "latency"
+        return key, f"the proxy sees no requests on a TCP route: add an HTTP route, or remove {key}"
+    if own.probe and not _PROBE.fullmatch(own.probe):
+        return "probe", 'the probe must be a path like "/health", in ASCII and without a host, spaces or "#"'
+    if own.probe and probed_route(own.probe, routes) is None:
+        paths = " or ".join(dict.fromkeys(route.path for route in map(split_route, routes) if route.path))
+        return "probe", f"no route of the service serves the probe's path: start it with {paths}"
+    return None

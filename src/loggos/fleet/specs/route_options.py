@@ -1,0 +1,49 @@
+"""The rules for the options of a service's HTTP routes, for the reader of fleet files and for the state machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from loggos.fleet.specs.workloads import WorkloadSpec
+from loggos.protocols.routes import is_single_host, split_route
+
+REQUESTS_MAX: Final = 1_000_000  # in a rate or a burst; more than one proxy can serve
+PERIODS_S: Final = {"s": 1, "min": 60, "h": 3_600}
+
+
+def redirect_target(spec: WorkloadSpec) -> str:
+    """Return the host to which `redirect_from` leads, which is the first of the routes' that is no wildcard, or ""."""
+    return next((route.host for route in map(split_route, spec.routes) if route.host and not route.is_wildcard), "")
+
+
+def option_problems(spec: WorkloadSpec) -> Iterator[tuple[str, str]]:
+    """Yield each key that is wrong, with the reason."""
+    rate = spec.rate
+    options = {"compress": spec.is_uncompressed, "sticky": spec.is_sticky, "rate_limit": rate, "redirect_from": spec.redirected}
+    for key, value in options.items():
+        if value and all(split_route(route).port for route in spec.routes):
+            yield key, f'the service has no HTTP route: add one, such as route = "shop.example.org", or remove {key}'
+    if rate and not (0 < rate.requests <= REQUESTS_MAX and 0 < rate.burst <= REQUESTS_MAX):
+        yield "rate_limit", f"a rate and its burst must be between 1 and {REQUESTS_MAX:,} requests"
+    if rate and rate.period_s not in PERIODS_S.values():
+        yield "rate_limit", "a rate must be per second, minute or hour"
+    for host in spec.redirected:
+        if not is_single_host(host):
+            yield "redirect_from", f'"{host[:80]}" is not a single host name: write it like "www.example.org"'
+    if spec.redirected and not redirect_target(spec):
+        yield "redirect_from", 'a redirect cannot lead to a wildcard: add a route such as "example.org"'
+
+
+def redirect_conflicts(specs: Sequence[WorkloadSpec], others: Sequence[WorkloadSpec] = ()) -> Iterator[tuple[str, str]]:
+    """Yield the name of each of `specs` with which a host would be redirected twice, or also routed, and the reason."""
+    redirected = {host: spec.name for spec in others for host in spec.redirected}
+    routed = {split_route(route).host: spec.name for spec in (*others, *specs) for route in spec.routes}
+    for spec in specs:
+        for host in spec.redirected:
+            if host in routed:
+                yield spec.name, f"{host} is routed to {routed[host]}, so it cannot be redirected: keep one of the two"
+        for host in (split_route(route).host for route in spec.claimed):
+            if redirected.get(host, spec.name) != spec.name:
+                yield spec.name, f"{host} is redirected by {redirected[host]}: remove it from that service's redirect_from"
+        redirected.update(dict.fromkeys(spec.redirected, spec.name))

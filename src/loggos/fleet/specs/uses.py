@@ -1,0 +1,45 @@
+"""Named ports, and the variables through which a workload finds the services that it uses (docs/reference/proxy.md)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+from urllib.parse import quote
+
+from loggos.fleet.specs.workloads import WorkloadSpec, scoped
+
+PORT_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,14}")
+PORT_NAME_RULE: Final = "use up to 15 of a-z, 0-9 and _, starting with a letter"
+WAITS_FOR: Final = "it waits for "  # begins the `health` of a task that has not started for that reason
+REFERENCE: Final = re.compile(r"\$\{(\w+)\}")
+_CREDENTIALS: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/@]*@")
+
+
+def split_check(check: str) -> tuple[str, str]:
+    """Return the name of the port in a check such as "api:/health", which is "" for $PORT, and the rest."""
+    name, colon, target = check.partition(":")
+    return (name, target) if colon and PORT_NAME.fullmatch(name) else ("", check)
+
+
+def variable_prefix(spec: WorkloadSpec, used: str) -> str:
+    """Return how the variables begin that a workload gets for a service that it uses, such as REDIS."""
+    return re.sub(r"\W", "_", used.removeprefix(scoped(spec.application, ""))).upper()
+
+
+def address_variables(prefix: str, host: str, ports: Mapping[str, int]) -> dict[str, str]:
+    """Return the variables of one used service. `ports` are by name, with "" for its $PORT."""
+    named = {f"{prefix}_PORT_{name.upper()}": str(port) for name, port in ports.items() if name}
+    return {f"{prefix}_HOST": host, f"{prefix}_PORT": str(ports[""]), f"{prefix}_ADDRESS": f"{host}:{ports['']}", **named}
+
+
+def expand(value: str, variables: Mapping[str, str]) -> str:
+    """Replace each ${NAME} that is among `variables`. In the user and password of a URL, its value is percent-encoded."""
+    credentials = _CREDENTIALS.match(value)
+
+    def replacement(reference: re.Match[str]) -> str:
+        if (text := variables.get(reference[1])) is None:
+            return reference[0]
+        return quote(text, safe="") if credentials and reference.start() < credentials.end() else text
+
+    return REFERENCE.sub(replacement, value)

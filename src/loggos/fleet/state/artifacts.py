@@ -1,0 +1,166 @@
+"""The rows and commands that say from which stored files a revision starts on each platform (docs/decisions/packaging.md).
+
+A row is created by the claim of the task that makes its file, and is final once it has a digest. A revision is bound to a row
+when its first task asks for it, and from then on starts from nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from loggos.base.state_machine import Command
+from loggos.base.table import Record
+from loggos.fleet.code.request import BUILD
+from loggos.fleet.specs.workloads import Code, Pinned, WorkloadSpec
+from loggos.fleet.state.table_rows import Revision, Task, TaskState
+
+if TYPE_CHECKING:
+    from loggos.fleet.state.applications import AppRelease
+    from loggos.fleet.state.tables import FleetTables
+
+FAILURE_MS: Final = 5 * 60_000  # for how long a rollout or a run does not repeat a build that has failed
+
+Binding = tuple[str, int, int]  # a revision's workload, number and time; a removed workload's numbers are used again
+
+
+class Artifact(Record, frozen=True):
+    """What a task has made, or is making, from `inputs`. Only the tasks of `owner` can make it or get it."""
+
+    owner: str  # an application, or a database
+    kind: str  # BUILD or ENVIRONMENT
+    inputs: str  # a digest
+    platform: str
+    bindings: tuple[Binding, ...] = ()
+    variables: tuple[str, ...] = ()  # the names of those among the inputs
+    task: int = 0  # that has the claim, or had it last; 0 for one that a specification has pinned
+    workload: str = ""  # of that task
+    sha256: str = ""
+    failure: str = ""
+    index: int = 0  # of the claim, or of the failure
+    wall_ms: int = 0
+
+    @property
+    def key(self) -> tuple[str, str, str, str]:
+        """Its key in the table."""
+        return self.owner, self.kind, self.inputs, self.platform
+
+
+class ClaimArtifact(Command, frozen=True, tag=120):
+    """Binds a task's revision to a row, and gives the task the claim unless the row has a file, a maker or a recent failure."""
+
+    node: int
+    epoch: int
+    task: int
+    kind: str
+    inputs: str
+    platform: str
+    variables: tuple[str, ...] = ()
+    lost: str = ""  # the digest of an environment whose file is missing, and which is therefore made again
+
+
+class PublishArtifact(Command, frozen=True, tag=121):
+    """Reports the stored file that a task has made, or else why its build has failed. The first file wins."""
+
+    node: int
+    epoch: int
+    task: int
+    kind: str
+    inputs: str
+    platform: str
+    sha256: str = ""
+    failure: str = ""
+
+
+def owner_of(spec: WorkloadSpec) -> str:
+    """Return whose artifacts a workload uses. No application's name has a slash, and a database has an account of its own."""
+    return spec.application if spec.code else f"database/{spec.acts_as}"
+
+
+def key_of(spec: WorkloadSpec, kind: str, inputs: str, platform: str) -> tuple[str, str, str, str]:
+    """Return the key of a workload's row. A pinned file takes the place of any inputs."""
+    pin = pin_of(spec, kind, platform)
+    return owner_of(spec), kind, pin.sha256 if pin else inputs, platform
+
+
+def pin_of(spec: WorkloadSpec, kind: str, platform: str) -> Pinned | None:
+    """Return the file that a specification pins for a platform."""
+    return next((pin for pin in (spec.code.pinned if spec.code else ()) if (pin.kind, pin.platform) == (kind, platform)), None)
+
+
+def binding_of(revision: Revision) -> Binding:
+    """Return what identifies a revision in `Artifact.bindings`."""
+    return revision.workload, revision.number, revision.wall_ms
+
+
+def kept_bindings(tables: FleetTables, row: Artifact) -> tuple[Binding, ...]:
+    """Return the bindings of a row whose revisions exist. A row without any is never used again."""
+    return tuple(each for each in row.bindings if (found := tables.revisions.get(each[:2])) and binding_of(found) == each)
+
+
+def artifacts_of(tables: FleetTables, revisions: Iterable[Revision]) -> list[Artifact]:
+    """Return the rows to which any of these revisions is bound."""
+    bindings = {binding_of(each): owner_of(each.spec) for each in revisions}
+    rows = (tables.artifacts[key] for owner in sorted(set(bindings.values())) for key in tables.artifacts_by_owner.of(owner))
+    return [row for row in rows if not bindings.keys().isdisjoint(row.bindings)]
+
+
+def needed_artifacts(tables: FleetTables) -> set[str]:
+    """Return the digests of the files that kept revisions start from."""
+    pinned = {pin.sha256 for each in tables.revisions if each.spec.code for pin in each.spec.code.pinned}
+    return pinned | {row.sha256 for row in tables.artifacts if row.sha256 and kept_bindings(tables, row)}
+
+
+def is_being_made(tables: FleetTables, row: Artifact) -> bool:
+    """Return whether the task with the claim may still publish a file."""
+    task = tables.tasks.get(row.task)
+    is_open = not (row.sha256 or row.failure)
+    return is_open and task is not None and task.state is TaskState.PLACED and not tables.is_unattended(task)
+
+
+def failure_holds(tables: FleetTables, row: Artifact, task: Task, wall_ms: int) -> bool:
+    """Return whether a build has failed during a task's own rollout or run, and so is not repeated for it."""
+    run = tables.runs.get(task.run)
+    began_before = run.began_wall_ms < row.wall_ms if run else tables.workloads[task.workload].rollout_index < row.index
+    return bool(row.failure) and began_before and wall_ms - row.wall_ms < FAILURE_MS
+
+
+def has_failed_build(tables: FleetTables, task: Task, wall_ms: int) -> bool:
+    """Return whether another node would not help a task, because its build has failed and no other platform has one."""
+    rows = [row for row in artifacts_of(tables, [tables.revisions[task.workload, task.revision]]) if row.kind == BUILD]
+    return any(failure_holds(tables, row, task, wall_ms) for row in rows) and not any(row.sha256 for row in rows)
+
+
+def with_last_rebuild(tables: FleetTables, spec: WorkloadSpec) -> WorkloadSpec:
+    """Return an applied specification that does not go back to a build which a user has replaced with `--rebuild`."""
+    code = spec.code
+    if code is None or code.rebuild or code.pinned or not (spec.build and spec.application):
+        return spec
+    releases = reversed(tables.releases_of(spec.application))
+    earlier = (tables.revisions[member].spec.code for release in releases for member in release.members)
+    rebuild = next((each.rebuild for each in earlier if each and each.archive == code.archive and each.rebuild), 0)
+    return replace(spec, code=replace(code, rebuild=rebuild))
+
+
+def pinned_code(tables: FleetTables, release: AppRelease, workload: str) -> Code | None:
+    """Return the code of a release's member, with which any application starts from the files that this one started from.
+
+    A member that has never run, such as a schedule, gets those of another member with the same code and build command.
+    """
+    revision = tables.revisions[workload, dict(release.members)[workload]]
+    code = revision.spec.code
+    if code is None:
+        return None
+    members = map(tables.revisions.__getitem__, release.members)
+    alike = [each for each in members if (each.spec.code, each.spec.build) == (code, revision.spec.build)]
+    rows = (row for row in (*artifacts_of(tables, alike), *artifacts_of(tables, [revision])) if row.sha256)
+    pins = {(row.kind, row.platform): Pinned(row.kind, row.platform, row.sha256, row.variables) for row in rows}
+    pins |= {(pin.kind, pin.platform): pin for pin in code.pinned}
+    return replace(code, pinned=tuple(pins[key] for key in sorted(pins)))
+
+
+def pinned_variables(code: Code) -> list[str]:
+    """Return the names of the variables on which the pinned builds depended."""
+    return sorted({name for pin in code.pinned for name in pin.variables})

@@ -1,0 +1,104 @@
+"""The cluster's account at a CA, and the change of its key (RFC 8555, section 7.3.5).
+
+The next key is on the log before the CA receives it. After a failure, the CA shows which key is in effect.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import ExitStack, closing, suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from loggos.operations.acme.ca_client import CaClient, create_key
+from loggos.operations.certificates.hosts import OrderPlan
+from loggos.operations.certificates.state import ACCOUNT, CERTIFICATE, AccountState, HostState, OrderError, account_name
+from loggos.operations.monitor.context import Setting
+
+if TYPE_CHECKING:
+    from loggos.operations.acme.orders import Cluster
+
+logger = logging.getLogger(__name__)
+
+_SEPARATOR: Final = "next key:\n"  # in the secret, during a change
+
+
+class Account:
+    """The account's row for the CA of `plan`. `key` is empty if there is none, or if it cannot be read."""
+
+    def __init__(self, cluster: Cluster, plan: OrderPlan) -> None:
+        self._cluster = cluster
+        self._plan = plan
+        self._name = account_name(plan.acme.directory)
+        row = next((each for each in cluster.settings(ACCOUNT) if each.name == self._name), Setting(ACCOUNT, self._name))
+        self._version = row.version
+        self.key, _, self._next_key = row.secret.partition(_SEPARATOR)
+        self.state = AccountState(plan.acme.directory)
+        with suppress(msgspec.MsgspecError):
+            self.state = msgspec.convert(row.value, AccountState)
+
+    def open(self) -> CaClient:
+        """Return a session, and register the account if the CA lacks it. Raises OrderError."""
+        if not self.key:
+            self.key = create_key()
+            self._save()
+        self._recover_url()
+        with ExitStack() as stack:
+            ca = stack.enter_context(closing(CaClient(self._plan, self._next_key if self._has_changed() else self.key)))
+            if (url := ca.register()) != self.state.url:
+                self._save(url=url, lost_url=self.state.url or self.state.lost_url)
+            stack.pop_all()
+        return ca
+
+    def change_key(self, now_ms: int) -> None:
+        """Replace the key, or record why that failed. An account that the CA no longer opens to this cluster is replaced too."""
+        if not self._next_key:
+            self._next_key = create_key()
+            self._save(is_requested=False, is_changing=True)
+        try:
+            self._recover_url()
+            if self.key:
+                with closing(CaClient(self._plan, self.key)) as ca:
+                    if ca.find_account():
+                        ca.change_key(self._next_key)
+            with closing(CaClient(self._plan, self._next_key)) as ca:
+                url = ca.register()
+        except OrderError as error:
+            self._save(error=error.reason, retry_ms=error.repeat_ms(now_ms))
+            logger.warning("the ACME account's key is not replaced", {"why": error.reason})
+            return
+        self.key = self._next_key
+        self._next_key = ""
+        lost_url = self.state.lost_url if self.state.url in ("", url) else self.state.url
+        self._save(is_changing=False, error="", url=url, lost_url=lost_url)
+        logger.info("the ACME account's key is replaced")
+
+    def _recover_url(self) -> None:
+        """Record the URL of an account from before 0.20.0, or that the account is lost."""
+        if self.state.url or not self._has_certificates():
+            return
+        with closing(CaClient(self._plan, self.key or self._next_key)) as ca:
+            if ca.find_account():
+                self._save(url=ca.register())
+            else:
+                self._save(lost_url=self.state.directory)
+
+    def _has_certificates(self) -> bool:
+        for row in self._cluster.settings(CERTIFICATE):
+            with suppress(msgspec.MsgspecError):
+                if (issued := msgspec.convert(row.value, HostState).issued) and issued.directory == self.state.directory:
+                    return True
+        return False
+
+    def _has_changed(self) -> bool:
+        if not self._next_key:
+            return False
+        with closing(CaClient(self._plan, self._next_key)) as ca:
+            return ca.find_account()
+
+    def _save(self, **changes: object) -> None:
+        self.state = replace(self.state, **changes)
+        secret = self.key + (self._next_key and _SEPARATOR + self._next_key)
+        self._version = self._cluster.put(ACCOUNT, self._name, self.state, secret, self._version)

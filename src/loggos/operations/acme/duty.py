@@ -1,0 +1,87 @@
+"""The monitor's duty that orders and renews certificates. It runs on the leader, while [proxy.acme] is set."""
+
+from __future__ import annotations
+
+import logging
+import socket
+import time
+from contextlib import closing, suppress
+from typing import Any, Final
+
+import msgspec
+
+from loggos.base.addresses import split_address
+from loggos.base.errors import LoggosError, NotReadyError
+from loggos.client.fleet.api import FleetClient
+from loggos.operations.acme.orders import Orders
+from loggos.operations.certificates.state import READINESS_ROUTE, Readiness
+from loggos.operations.monitor.context import CALL_TIMEOUT_S, DutyContext
+
+logger = logging.getLogger(__name__)
+
+PAUSE_MAX_S: Final = 600.0  # so that a step of the wall clock is noticed
+RETRY_S: Final = 2.0
+FAILED_PASSES_MAX: Final = 15  # in a row, which is more than an election explains
+CONNECT_S: Final = 2.0
+VIEW_POLL_S: Final = 0.02
+
+
+class _OwnNode:
+    """The `Cluster` of orders.py, on the monitor's node."""
+
+    def __init__(self, context: DutyContext) -> None:
+        self._context = context
+        self.node: int = context.node
+        self.settings = context.settings
+        self.remove = context.remove
+        self.speed = context.view.assignment.speed
+
+    def put(self, kind: str, name: str, value: object, secret: str | None, expected: int) -> int:
+        version = self._context.put(kind, name, value, expected, secret)
+        for _ in range(round(CALL_TIMEOUT_S / VIEW_POLL_S)):
+            if any(each.name == name and each.version >= version for each in self.settings(kind)):
+                return version
+            if self._context.stop.wait(VIEW_POLL_S):
+                break
+        raise NotReadyError("the node has not sent the changed settings to its monitor")
+
+    def waits_for(self, host: str, challenge: str) -> str:
+        return self._ask_proxies("challenge", host=host, challenge=challenge)
+
+    def why_not_served(self, host: str, serial: str) -> str:
+        return self._ask_proxies("certificate", host=host, challenge="", serial=serial)
+
+    def _ask_proxies(self, what: str, **arguments: Any) -> str:
+        view = self._context.view
+        try:
+            with FleetClient(",".join(view.assignment.fleet_nodes), view.profile()) as fleet:
+                readiness = msgspec.convert(fleet.call(READINESS_ROUTE, **arguments), Readiness)
+        except LoggosError as error:
+            return f"the proxies cannot be checked: {error}"
+        for address in readiness.unattended:
+            with suppress(OSError), socket.create_connection(split_address(address), CONNECT_S):
+                return f"the proxy at {address} cannot get the {what}, because its node is down: start that node"
+        return readiness.waits_for
+
+    def may_continue(self) -> bool:
+        self._context.alive()
+        return not self._context.stop.is_set()
+
+
+def run(context: DutyContext) -> None:
+    """Advance the orders whenever one is due or the settings change, until the duty is stopped."""
+    failed_passes = 0
+    pause_s = 0.0
+    with closing(Orders(_OwnNode(context), lambda: int(time.time() * 1000))) as orders:
+        while context.wait(pause_s):
+            plan = context.view.assignment.certificates
+            pause_s = RETRY_S
+            try:
+                if plan is not None:
+                    pause_s = min(max(orders.advance(plan) / 1000 - time.time(), 0), PAUSE_MAX_S)
+                failed_passes = 0
+            except LoggosError as error:
+                failed_passes += 1
+                if failed_passes >= FAILED_PASSES_MAX:
+                    raise
+                logger.info("certificate orders interrupted", {"why": str(error)})
